@@ -1,6 +1,6 @@
 """Applies the ledger's changes about keys to this custodian's epochs (docs/spec/ceremony.md, "The ledger").
 
-As soon as it is read, a certificate or the import retires the earlier epochs, and a notice registers files. Everything
+As soon as it is read, a certificate or the import retires the earlier epochs, and a notice keeps an epoch. Everything
 else waits until it is decided: the new epoch, other notices, an erasure. The coordinator need not call again.
 """
 
@@ -14,7 +14,7 @@ from keyquorum_core.changes.epochs import EPOCH, ERASURE, KEY, Erasure
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job.data_notice import REGISTER
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
 from keyquorum_core.legacy import epoch_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonySeat
@@ -31,10 +31,11 @@ __all__ = ["Following"]
 class Following:
     """A listener for the ledger's changes; used from the keystore's thread.
 
-    ``keep`` stores a notice. It also gets the leaf, and a unix time at which the ledger did not have it yet, or 0.
+    ``keep`` stores a notice. It also gets the leaf, a unix time at which the ledger did not have it yet or 0, and
+    whether it is decided.
     """
 
-    def __init__(self, seat: CeremonySeat, keep: Callable[[Notice, int, int], None]) -> None:
+    def __init__(self, seat: CeremonySeat, keep: Callable[[Notice, int, int, bool], None]) -> None:
         self._seat = seat
         self._keep = keep
         self._restricted = 0
@@ -83,12 +84,13 @@ class Following:
         change = peek_bulletin(entered.content)
         if change.kind == ERASURE:
             return
-        if (value := Notice.read(change)).notice.change == REGISTER:
-            self._store(entered, value)
-        elif value.delegate is not None:
+        if (value := Notice.read(change)).notice.change != REGISTER and value.delegate is not None:
             # The clock would not do: a custodian that is new, or was away, reads an honest notice long after its entry.
             store, logs = LedgerStore(self._seat.keystore), self._seat.changes.logs()
             self._entered_after[entered.index] = max(store.vouchers(log.log).get(DECIDED, 0) for log, _ in logs)
+        # Other custodians may know that it is decided, while a continuation hides that from this one.
+        if value.notice.change != DEREGISTER:
+            self._store(entered, value, decided=False)
 
     def _activate(self, certificate: bytes) -> None:
         seat, plan = self._seat, peek_certificate(certificate).plan
@@ -122,11 +124,11 @@ class Following:
             return
         mark = changes.at(tag, waited.index + 1)
         if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
-            self._keep(Notice.read(change), waited.index, 0)
+            self._keep(Notice.read(change), waited.index, 0, True)
 
-    def _store(self, entered: InForce, value: Notice) -> None:
+    def _store(self, entered: InForce, value: Notice, *, decided: bool = True) -> None:
         for log, _ in self._seat.changes.logs()[:-1]:
             # A release that the new log repeats could undo a later registration that it lacks.
             if (index := log.index_of(entered.digest)) is not None and index < log.keys_followed:  # check
                 return
-        self._keep(value, entered.index, self._entered_after.get(entered.index, 0))
+        self._keep(value, entered.index, self._entered_after.get(entered.index, 0), decided)

@@ -130,8 +130,9 @@ class DataNotices:
                 self._check_quota(notice)  # a refusal undoes the transaction
         return sign_receipt(notice, self._me, self._identity)
 
-    def keep_entered(self, entered: Notice, leaf: int, entered_after: int = 0) -> None:
-        """Store the notice in this leaf of the ledger, which came after the unix time ``entered_after``.
+    def keep_entered(self, entered: Notice, leaf: int, entered_after: int = 0, decided: bool = True) -> None:
+        """Store the notice in this leaf of the ledger, which came after the unix time ``entered_after``. Until it is
+        ``decided``, it can only keep the epoch longer.
 
         One whose signer this custodian does not know as that owner or as a member counts under a name of its own. So it
         can keep an epoch, but cannot release what the owner has registered. Raises ``STORAGE``.
@@ -149,14 +150,14 @@ class DataNotices:
                 self._members.was_member(person, entered, leaf)
                 and self._members.was_delegated(person, entered, leaf, entered_after)
             ):
-                self._store(replace(notice, owner=_apart(notice.owner, person.identity)))
+                self._store(replace(notice, owner=_apart(notice.owner, person.identity)), decided)
                 return
             if not self._is_owner(notice.owner, signer):
-                self._store(replace(notice, owner=_apart(notice.owner, signer)))
+                self._store(replace(notice, owner=_apart(notice.owner, signer)), decided)
                 return
             for each in (signer, *self._control.earlier(notice.owner)):
                 self._take_over(notice.key_id, notice.owner, _apart(notice.owner, each))
-            self._store(notice)
+            self._store(notice, decided)
 
     def _take_over(self, key_id: str, owner: str, apart: str) -> None:
         """Give an owner what it, or an identity that it is the heir of, has kept while that was unknown here.
@@ -207,11 +208,11 @@ class DataNotices:
             for row in self._keystore.ceremonies_of(notice.key_id, notice.epoch)
         )
 
-    def _store(self, notice: DataNotice) -> None:
+    def _store(self, notice: DataNotice, decided: bool = True) -> None:
         where = notice.key_id, notice.owner, notice.epoch
         if notice.change == POSTPONE and self._ledger_decides:
             # As for a registration: an earlier withdrawal with a later date must not undo a confirmed postponement.
-            self._keystore.change(_KEEP_UNTIL, *where, notice.number, notice.until)
+            self._keystore.change(_KEEP_UNTIL, *where, notice.number if decided else 0, notice.until)
         elif notice.change == POSTPONE:
             self._set(notice, ["until"], notice.until)
         elif notice.change == REGISTER and self._ledger_decides:

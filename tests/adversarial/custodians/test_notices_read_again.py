@@ -9,9 +9,12 @@ from keyquorum.data import notices
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice, slots_file
 from keyquorum_custodian.trust.data_notices import dependents
+from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
+from tests.adversarial.promises.test_epochs_in_the_ledger import by_policy, epochs, notice
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.promises import open_committee
@@ -132,3 +135,30 @@ async def test_a_cipher_whose_clock_is_ahead_is_told_so(committee):
     said = DataNotice("demo", "key-1", 1, "alice", (committee.clock.now + 600) * 1000, REGISTER, SLOTS)
     with pytest.raises(RefusedError, match="date in the future"), notices.notice_report() as report:
         await notices._enter(report, Mock(enter=entered, read=read), said, committee.owner, committee.roster.cluster_id)
+
+
+def only_read(committee, content):
+    """The others know that it is decided, but ``ch-1`` does not."""
+    enter(committee, content, names=["is-1", "no-1"])
+    witness = committee.nodes["ch-1"].witness
+    witness.update(committee.ledger.update(witness.size))
+
+
+def test_a_postponement_that_was_only_read_stops_an_erasure_in_a_new_log(committee):
+    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+    committee.clock.now += 31 * DAY
+    erasure, changes = merge(list(by_policy(committee).propose().consents.values())), list(committee.ledger.contents)
+    only_read(committee, notice(committee, POSTPONE))
+    continue_with(committee, changes)
+    enter(committee, erasure)
+    assert {epochs(committee, name)[0] for name in committee.ids} == {(1, "retired")}
+
+
+def test_a_date_is_not_shortened_before_that_is_decided(committee):
+    until = committee.clock.now + 100 * DAY
+    tell(committee, POSTPONE, (), until=until)
+    committee.clock.now += 1
+    only_read(committee, notice(committee, POSTPONE))
+    assert max(kept_until(committee)) == until > min(kept_until(committee))
+    show(committee)
+    assert max(kept_until(committee)) < until
