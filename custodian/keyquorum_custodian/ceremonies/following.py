@@ -13,6 +13,7 @@ from keyquorum_core.changes import waiting
 from keyquorum_core.changes.epochs import EPOCH, ERASURE, KEY, Erasure
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.state import InForce
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
 from keyquorum_core.legacy import epoch_lists
@@ -119,9 +120,13 @@ class Following:
         """Store a notice if its waiting period ends with this change."""
         changes, digest = self._seat.changes, waiting.Waited.read(peek_bulletin(waited.content)).change
         tag = waiting.topic(digest).tag
-        # As in `_store`.
-        if any(waiting.is_over(log.at(tag, log.keys_followed)) for log, _ in changes.logs()[:-1]):  # check
-            return
+        for log, _ in changes.logs()[:-1]:
+            # As in `_store`.
+            if waiting.is_over(log.at(tag, log.keys_followed)):  # check
+                return
+            # The new log could lack the notice or revocation that has cancelled this release.
+            if (last := log.at(tag, MAX_INTEGER)) and not (waiting.is_over(last) or waiting.waiting(digest, log)):
+                return
         mark = changes.at(tag, waited.index + 1)
         if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
             self._keep(Notice.read(change), waited.index, 0, True)

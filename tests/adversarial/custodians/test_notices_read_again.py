@@ -31,8 +31,8 @@ def committee(tmp_path):
         yield made
 
 
-def tell(committee, change, files, ahead=0, until=0):
-    """The coordinator writes the notice's own date into the leaf."""
+def tell(committee, change, files, ahead=0, until=0, ends=True):
+    """The coordinator writes the notice's own date into the leaf. With ``ends``, it lets a waiting period end."""
     committee.clock.now += 1
     at, owner = committee.clock.now + ahead, committee.owner.identity
     said = DataNotice("demo", "key-1", 1, "alice", at * 1000, change, files, until)
@@ -42,7 +42,11 @@ def tell(committee, change, files, ahead=0, until=0):
     if said.waits:
         committee.clock.now += 8 * DAY
         show(committee)
-        enter(committee, *(each for node in committee.nodes.values() for each in node.waiting.offers()))
+        enter(committee, *(waited(committee) if ends else ()))
+
+
+def waited(committee):
+    return [each for node in committee.nodes.values() for each in node.waiting.offers()]
 
 
 def keeping(committee):
@@ -162,3 +166,17 @@ def test_a_date_is_not_shortened_before_that_is_decided(committee):
     assert max(kept_until(committee)) == until > min(kept_until(committee))
     show(committee)
     assert max(kept_until(committee)) < until
+
+
+def test_a_cancelled_release_does_not_take_effect_in_a_log_without_the_cancellation(committee):
+    tell(committee, REGISTER, SLOTS)
+    tell(committee, DEREGISTER, SLOTS, ahead=999 * DAY, ends=False)
+    words, changes = waited(committee), list(committee.ledger.contents)
+    tell(committee, REGISTER, SLOTS)
+    continue_with(committee, changes)
+    committee.clock.now += 1
+    enter(committee, *words)
+    assert keeping(committee) == set(committee.ids)
+    committee.clock.now += 600
+    tell(committee, DEREGISTER, SLOTS)
+    assert not keeping(committee)
