@@ -7,15 +7,19 @@ import pytest
 from keyquorum.cluster.changes import Reading
 from keyquorum.data import notices
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
+from keyquorum_core.changes.owners import Notice, Withdrawal
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice, slots_file
 from keyquorum_custodian.trust.data_notices import dependents
+from keyquorum_custodian.trust.owners import add_owner
 from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
 from tests.adversarial.promises.test_epochs_in_the_ledger import by_policy, epochs, notice
 from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.custodian import save_keys
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.restoring import wreck_and_restore
@@ -180,3 +184,21 @@ def test_a_cancelled_release_does_not_take_effect_in_a_log_without_the_cancellat
     committee.clock.now += 600
     tell(committee, DEREGISTER, SLOTS)
     assert not keeping(committee)
+
+
+@pytest.mark.parametrize("lost", ["a removal", "a withdrawal", "something else"])
+def test_a_former_member_releases_no_epoch_in_a_log_that_still_lists_it(committee, tmp_path, lost):
+    owner, bob = committee.owner.identity, save_keys(tmp_path, "bob", "owner").identity
+    for name in committee.ids:
+        add_owner(committee.directory(name) / "owners", (tmp_path / "bob.pub.json").read_bytes())
+    who, rights = {"owner": "alice", "identity": owner.public}, {"actions": (STORE,), "nonce": "ab" * 16}
+    member = Delegation(name="bob", fingerprint=bob.public.fingerprint, not_after=committee.clock.now + DAY, **rights)
+    enter(committee, owners_change(committee, owner, Delegations(**who, delegations=(member,))), notice(committee))
+    changes, ended = list(committee.ledger.contents), member.id if lost == "a withdrawal" else "cd" * 16
+    value = Delegations(**who) if lost == "a removal" else Withdrawal(**who, ends=(ended,))
+    enter(committee, owners_change(committee, owner, value))
+    continue_with(committee, changes)
+    said = DataNotice("demo", "key-1", 1, "alice", committee.clock.now * 1000, DEREGISTER, ())
+    release = Notice(**who, notice=said, delegate=Delegate("bob", bob.public))
+    enter(committee, owners_change(committee, bob, release, replaces=""))
+    assert keeping(committee) == (set() if lost == "something else" else set(committee.ids))
