@@ -15,7 +15,7 @@ from typing import Final
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import owners, waiting
-from keyquorum_core.changes.approvals import REFUSED, Approval
+from keyquorum_core.changes.approvals import REFUSED, REPLACED, Approval
 from keyquorum_core.changes.cancellations import COMPLETED
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.epochs import CATALOGUE, EPOCH, ERASED, ERASURE, Erasure
@@ -195,6 +195,9 @@ class Kept:
         # The new log takes an erasure that a lost notice has made void. Clients must see if the seeds are still here.
         if kept.means != ERASED and (state := self._erased_state(change)) is not None:
             return state in ("", DESTROYED)
+        # The coordinator could enter the replaced approval after the one that has replaced it.
+        if kept.means.startswith(REPLACED):
+            return change.means.startswith((REPLACED, REFUSED)) or self._is_new(log, change, kept, since)
         if (index := log.index_of(kept.digest)) is not None and index <= change.index:
             return True
         # Another change can set the same mark. A transfer that is complete could never be repeated.

@@ -56,13 +56,15 @@ class Act(NamedTuple):
 
 class Family(NamedTuple):
     """Every log begins with ``base``. A request raises an error or returns False if it is refused. Nothing can lift
-    the restriction of those in ``for_good``. ``afterwards`` follows the repeated changes, if any is still kept."""
+    the restriction of those in ``for_good``. ``afterwards`` follows the repeated changes, if any is still kept. With
+    ``by_order``, it also follows if the log has all changes again, because it can have them in another order."""
 
     base: tuple[Sign, ...]
     acts: Mapping[str, Act]
     requests: Mapping[str, Callable]
     for_good: str = ""
     afterwards: tuple[Sign, ...] = ()
+    by_order: bool = False
 
 
 def signed(kind, body, topic, *signers, later=0) -> Sign:
@@ -247,7 +249,7 @@ def _approvals() -> Family:
         "approve another": Act(owned(replace(first, request="22" * 32, reason="second"))),
         "refuse": Act(owned(Approval(**OF_ALICE, request=first.request, refusal="no")), "release"),
     }
-    return Family((owned(first),), acts, {"release": request}, "release")
+    return Family((owned(first),), acts, {"release": request}, "release", (owned(first),), by_order=True)
 
 
 def _rotation(number: int) -> Sign:

@@ -250,7 +250,8 @@ class _Walk:
                 self.decide()
         self.check()
         contents = self.contents
-        for sign in self.family.afterwards if missing and self.custodian.kept.warnings() else ():
+        is_warned = (missing or self.family.by_order) and self.custodian.kept.warnings()
+        for sign in self.family.afterwards if is_warned else ():
             contents.append(sign(self.newest, self.now + 10))
             self.custodian.read(contents[-1])
         self.custodian.decide(len(contents))

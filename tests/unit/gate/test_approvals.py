@@ -185,6 +185,24 @@ def test_an_approval_stays_replaced_if_a_continuation_leaves_out_the_next_one(tm
         scene.releases(job)
 
 
+def test_an_approval_stays_replaced_if_both_enter_a_new_log_in_the_other_order(tmp_path):
+    scene = Scene(tmp_path)
+    with closing(scene.committee) as committee:
+        job, scope = scene.new_job()
+        scene.approve("bob", scope)
+        changes, first = list(committee.ledger.contents), scene.decision("carol", scope)
+        enter(committee, first, second := scene.decision("carol", scope, request="22" * 32, not_after=gate.START + 5))
+        committee.clock.now += 5
+        continue_with(committee, changes)
+        enter(committee, second, first)
+        scene.node = committee.nodes["ch-1"]
+        scene.use(compiled())
+        scene.lacks(job)
+        committee.clock.now += 5
+        scene.approve("carol", scope)
+        scene.releases(job)
+
+
 def test_approvals_for_different_reasons_are_not_added(scene):
     job, scope = scene.new_job()
     scene.approve("bob", scope)
