@@ -24,11 +24,12 @@ from keyquorum_core.ceremony.destroy import (
     check_consents,
     check_receipts,
 )
+from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Step, phase
 from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.crypto.signing import merge, peek_payload
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
@@ -52,11 +53,12 @@ class Destroying(Driver):
         if erasure:
             await self.decide(erasure, "a cancellation, an owner's notice or a newer roster entered the ledger first")
         request = pb.EraseRequest(ceremony_id=plan.ceremony_id, consents=[envelopes[name] for name in everyone])
-        erased = await self.ask_all(
-            Step.ERASE,
-            everyone,
-            lambda link: self._receipt(link, request),
-        )
+        try:
+            erased = await self.ask_all(Step.ERASE, everyone, lambda link: self._receipt(link, request))
+        except KeyquorumError:
+            if erasure and plan.ordered_by is OrderedBy.POLICY:
+                await self.require_not_spared(erasure)
+            raise
         answers = parse(Step.ERASE, pb.EraseResponse, erased)
         await self._finish({name: each.receipt for name, each in answers.items()}, _backups(answers))
 

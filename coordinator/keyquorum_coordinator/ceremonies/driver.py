@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
@@ -39,6 +40,7 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import open_envelope
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.leaves.types import NOTHING, Ceremony
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
@@ -184,6 +186,21 @@ class Driver(ABC):
                 Reason.STATE,
                 f"the ceremony came too late: {why_void}",
                 next_step="Start a new ceremony if it is needed",
+            )
+
+    async def require_not_spared(self, erasure: bytes) -> None:
+        """Raise ``STATE`` if a custodian keeps the epoch against this decided erasure. No receipt will come then, and
+        the ceremony would stand in the way of the operators' order."""
+        if self._changes is None:
+            return
+        digest = peek_bulletin(erasure).digest
+        question = Question(secrets.token_hex(16), changes=(digest,))
+        stated = self._changes.verified(question, await self._changes.ask(question)).valid
+        if names := sorted(name for name, each in stated.items() if digest in {*each.decided} & {*each.held_back}):
+            raise _VoidError(
+                Reason.STATE,
+                f"the epoch is not erased at {', '.join(names)}, because of an owner's notice in a lost ledger",
+                next_step="If the epoch must go, operators order it with `keyquorum key destroy`",
             )
 
     # -- asking -------------------------------------------------------------------------------------------------------
