@@ -97,5 +97,8 @@ async def test_operators_destroy_an_epoch_whose_scheduled_erasure_was_not_carrie
         assert "notice in a lost ledger" in await resumed_until_cancelled(scene)
         async with connect(scene) as client:
             assert (await client.key("key-1", 1)).state == "retired"
+            with monkeypatch.context() as patch:
+                patch.setattr(scene.running.server.ceremonies, "run", Mock(side_effect=DOWN))
+                assert "is decided" not in (await fails(Reason.STORAGE, client.key_destroy("key-1", 1))).message
             await client.key_destroy("key-1", 1)
             assert (await client.key("key-1", 1)).state == "destroyed"

@@ -37,7 +37,7 @@ from keyquorum_core.ceremony.plan import (
 )
 from keyquorum_core.ceremony.rebuild import REBUILD_RECEIPT_TYPE, RebuildReceipt, check_rebuilt
 from keyquorum_core.ceremony.states import MAKING, Kind
-from keyquorum_core.changes.cancellations import COMPLETED, Cancellation
+from keyquorum_core.changes.cancellations import COMPLETED, Cancellation, ceremony_topic
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
 from keyquorum_core.crypto.hpke import Suite, suite_available
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -335,9 +335,15 @@ class Ceremonies:
             return None
         topic, changes = epoch_topic(plan.key_id, plan.epoch), Changes(self._connection, self._profile)
         with suppress(KeyquorumError):
+            own = ceremony_topic(plan.ceremony_id)
             stated = (await changes.ask([topic])).statements.decided(topic)
             if stated.means == ERASED:
-                found = newest_outcome((await changes.ask([topic], [stated.digest])).statements, stated.digest)
+                statements = (await changes.ask([topic, own], [stated.digest])).statements
+                # Custodians do not carry out an earlier erasure by policy if they keep a notice from a lost log.
+                is_spared = any(stated.digest in each.held_back for each in statements.valid.values())
+                if is_spared and statements.decided(own).means != COMPLETED:
+                    return None
+                found = newest_outcome(statements, stated.digest)
                 return UnavailableError(
                     Reason.NO_QUORUM,
                     f"receipts are missing, but the erasure of {plan.key_id} epoch {plan.epoch} {in_words(found)}",
