@@ -10,6 +10,8 @@ import os
 import pytest
 
 from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ceremonies.destroy import Destroying
+from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.release.rights import Rights
@@ -17,6 +19,7 @@ from keyquorum_custodian.release.slots import check_slots
 from keyquorum_custodian.transitions.kept import Kept
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from tests.explore.epochs.defences import Defence
+from tests.explore.kept import notices
 from tests.explore.kept.custodian import stand_in
 from tests.explore.kept.families import FAMILIES
 from tests.explore.kept.search import FALSE, HIDDEN, STUCK, UNDONE, Broken, Search
@@ -117,3 +120,23 @@ def test_without_a_defence_the_search_finds_a_fault(families, monkeypatch, name)
             Search(families[family]).run(defence.story)
     print(found.value)
     Search(families[family]).replay(defence.story, found.value.choices)
+
+
+def test_no_order_of_notices_erases_an_epoch_that_its_owner_keeps(families):
+    assert notices.search()
+
+
+@pytest.mark.parametrize(
+    ("promise", "edit"),
+    [
+        (notices.ERASED, (Destroying.carry_out, "self._was_stopped(erasure)", "False")),
+        (notices.ERASED, (Kept.keep, "self._overtaken(earlier)", "()")),
+        (notices.ERASED, (Kept.keep, "!= owners.Notice.KIND", "!= 0")),
+        (notices.FORGOTTEN, (Following._store, "index < log.keys_followed", "False")),
+        (notices.FORGOTTEN, (Following._register, "!= DEREGISTER", "== REGISTER")),
+    ],
+)
+def test_without_a_defence_a_notice_does_not_keep_its_epoch(families, monkeypatch, promise, edit):
+    Defence(*edit, "").remove(monkeypatch)
+    with pytest.raises(Broken, match=promise):
+        notices.search()
