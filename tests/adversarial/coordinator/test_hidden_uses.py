@@ -143,6 +143,15 @@ def test_commands_warn_of_a_log_that_only_a_stale_quorum_cosigns(tmp_path, capsy
     assert bool(gap) == bool(said)
 
 
+@pytest.mark.parametrize("command", [("audit", "report"), ("ledger", "prove", JOB)], ids=" ".join)
+def test_an_idle_cluster_with_the_longest_cosign_interval_has_no_gap(tmp_path, capsys, command):
+    at = desk(tmp_path, EARLIER)
+    use(at, age=2 * HOUR)
+    at.publish(age=HOUR + 30)
+    assert run([*command, "--out", str(tmp_path / "out"), "--json", *at.offline]) == 0
+    assert not json.loads(capsys.readouterr().out)["gap"]
+
+
 def test_a_verification_says_that_the_log_is_not_the_first(tmp_path, capsys):
     assert run(["ledger", "verify", *continued(tmp_path).offline]) == 0
     assert "continues an earlier one" in capsys.readouterr().err

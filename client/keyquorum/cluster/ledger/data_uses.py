@@ -7,9 +7,8 @@ import time
 from collections.abc import Callable, Collection
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Final
 
-from keyquorum.cluster.ledger.decision import look_for_decision
+from keyquorum.cluster.ledger.decision import RECENT, look_for_decision
 from keyquorum.cluster.ledger.trust import _auditor, open_source
 from keyquorum.cluster.ledger.verification import CONTINUED, verify_log
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -21,8 +20,6 @@ from keyquorum_runtime.disk.files import local_folder
 
 __all__ = ["DataUse", "EpochUse", "find_slot_uses", "find_uses"]
 
-_RECENT: Final = 3600 + 300
-"""The longest `cosign_interval` of an idle cluster, and time for the cosigning and for clocks that differ."""
 _LOG = logging.getLogger("keyquorum")
 
 
@@ -89,11 +86,11 @@ async def _scan(
     try:
         verified = await verify_log(source, auditor.trust, leaves=look)
         latest, now = verified.latest, int(time.time())
-        decision = await look_for_decision(source, auditor.trust, latest.signed, now=now, max_age=_RECENT, leaves=look)
+        decision = await look_for_decision(source, auditor.trust, latest.signed, now=now, max_age=RECENT, leaves=look)
     finally:
         await source.close()
     # An old checkpoint, or one side of a fork, would hide the other releases.
-    if latest.quorum_time < now - _RECENT or decision.decided_at < now - DECISION_AGE:
+    if latest.quorum_time < now - RECENT or decision.decided_at < now - DECISION_AGE:
         until = min(latest.quorum_time, decision.decided_at)
         lack = f"this log may lack the uses after {moment(until)}" if until else "this log may be one side of a fork"
         if not log or local_folder(log) is None:

@@ -26,10 +26,11 @@ from keyquorum_core.ledger.tiles import Tile
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import moment
 
-__all__ = ["COSIGNED", "Decision", "find_gap", "look_for_decision"]
+__all__ = ["COSIGNED", "RECENT", "Decision", "find_gap", "look_for_decision"]
 
 COSIGNED: Final = "cosigned"
-_RECENT: Final = 3600
+RECENT: Final = 3600 + 300
+"""The longest `cosign_interval` of an idle cluster, and time for the cosigning and for clocks that differ."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +104,7 @@ async def find_gap(source: LogSource, trust: LogTrust, log: Verified, now: int, 
     Raises the errors of :func:`look_for_decision`.
     """
     end = now if end is None else end
-    settled, hidden = min(end, now - _RECENT), 0
+    settled, hidden = min(end, now - RECENT), 0
 
     def look(_: int, leaves: tuple[bytes, ...]) -> None:
         nonlocal hidden
