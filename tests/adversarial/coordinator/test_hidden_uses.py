@@ -152,6 +152,28 @@ def test_an_idle_cluster_with_the_longest_cosign_interval_has_no_gap(tmp_path, c
     assert not json.loads(capsys.readouterr().out)["gap"]
 
 
+@pytest.mark.parametrize("said", ["", "continues an earlier one", "everything after", "side of a fork", "a longer log"])
+def test_an_export_says_what_its_copy_may_lack(tmp_path, capsys, said):
+    """The copy has no checkpoint of a longer log, so its later readers could not tell."""
+    at = continued(tmp_path) if "continues" in said else desk(tmp_path, EARLIER)
+    at.publish(**{"age": 2 * HOUR} if "after" in said else {"by": BEHIND} if "fork" in said or "log" in said else {})
+    if "longer" in said:
+        use(at, age=2 * HOUR)
+        at.log.files[f"cosigned/{AHEAD}"] = at.log.checkpoint(int(time.time()), [AHEAD])
+        at.log.write(at.folder / "log")
+    assert run(["ledger", "export", str(tmp_path / "copy"), "--json", *at.offline]) == 0
+    shown = capsys.readouterr()
+    assert ("INCOMPLETE" in shown.err) == bool(said)
+    assert said in json.loads(shown.out)["gap"]
+
+
+@pytest.mark.parametrize("first", [True, False])
+def test_a_new_monitor_says_that_the_log_is_not_the_first(tmp_path, capsys, first):
+    at = desk(tmp_path, EARLIER) if first else continued(tmp_path)
+    assert run(["audit", "watch", "--once", "--state", str(tmp_path / "state"), "--key", "demo", *at.offline]) == 0
+    assert ("continues an earlier one" in capsys.readouterr().out) != first
+
+
 def test_a_verification_says_that_the_log_is_not_the_first(tmp_path, capsys):
     assert run(["ledger", "verify", *continued(tmp_path).offline]) == 0
     assert "continues an earlier one" in capsys.readouterr().err

@@ -20,7 +20,7 @@ from keyquorum.admin.audit.watch_state import Remembered, WatchState
 from keyquorum.cluster.ledger.decision import Decision, look_for_decision
 from keyquorum.cluster.ledger.saved_checkpoints import Saved
 from keyquorum.cluster.ledger.source import LogSource, read_checkpoint
-from keyquorum.cluster.ledger.verification import QUORUM_SECONDS, verify_since
+from keyquorum.cluster.ledger.verification import CONTINUED, QUORUM_SECONDS, is_continuation, verify_since
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.leaves.types import Alarm, Continuation, parse_leaf
@@ -213,7 +213,8 @@ class Monitor:
         }
         if past is None:  # older releases and alarms are only counted
             details |= {"earlier_releases": dict(added.releases), "earlier_alarms": added.alarms}
-            say(Event(EventKind.VERIFIED, now, f"verified {size} leaves; watching for new ones", details))
+            warning = f". {CONTINUED}" if is_continuation(added.first_leaf) else ""
+            say(Event(EventKind.VERIFIED, now, f"verified {size} leaves; watching for new ones{warning}", details))
             return
         say(Event(EventKind.VERIFIED, now, f"verified {size} leaves, {size - begin} of them new", details))
         for index, leaf in added.found:

@@ -268,8 +268,11 @@ def export(
         done = auditor.read_log(
             who, log, ca, lambda source: copy(source, who.trust, folder, progress=report, patience=wait)
         )
+    if done.gap:
+        output.note(f"INCOMPLETE: {done.gap}")
     if as_json:
-        output.emit({**auditor.checkpoint_facts(done.latest), "folder": str(done.folder), "files_fetched": done.files})
+        facts = {"folder": str(done.folder), "files_fetched": done.files, "gap": done.gap}
+        output.emit({**auditor.checkpoint_facts(done.latest), **facts})
         return
     rows = [*auditor.checkpoint_rows(done.latest), ("copied to", done.folder), ("files fetched", done.files)]
     output.table("", ("", ""), rows)

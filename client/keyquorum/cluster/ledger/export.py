@@ -13,9 +13,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum.cluster.ledger.decision import COSIGNED, Decision, look_for_decision
+from keyquorum.cluster.ledger.decision import COSIGNED, Decision, find_gap, look_for_decision
 from keyquorum.cluster.ledger.source import CHECKPOINT, DirectorySource, LogSource, read_checkpoint
-from keyquorum.cluster.ledger.verification import QUORUM_SECONDS, latest_checkpoint, verify_since
+from keyquorum.cluster.ledger.verification import (
+    QUORUM_SECONDS,
+    Verified,
+    is_continuation,
+    latest_checkpoint,
+    verify_since,
+)
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust, QuorumCheckpoint
@@ -32,6 +38,8 @@ class Exported:
     latest: QuorumCheckpoint
     folder: Path
     files: int
+    gap: str = ""
+    """A warning if the copy may lack releases."""
 
 
 class _Mirror:
@@ -85,16 +93,22 @@ async def export(
         past = trust.open(await read_checkpoint(DirectorySource(folder))).checkpoint
     latest = await latest_checkpoint(source, trust, patience=patience)
     decision = await look_for_decision(source, trust, latest.signed, now=int(time.time()), max_age=DECISION_AGE)
-    mirror = _Mirror(folder, source)
+    mirror, continued = _Mirror(folder, source), False
+
+    def look(first: int, leaves: tuple[bytes, ...]) -> None:
+        nonlocal continued
+        continued |= first == 0 and is_continuation(leaves[0])
+
     try:
-        await verify_since(mirror, latest.checkpoint, past, progress=progress, scratch=True)
+        await verify_since(mirror, latest.checkpoint, past, leaves=look, progress=progress, scratch=True)
     except KeyquorumError as error:
         if "file" in error.details:
             with contextlib.suppress(OSError):
                 (folder / error.details["file"]).unlink()
         raise
+    gap = await find_gap(source, trust, Verified(latest, 0, continued), int(time.time()))
     await asyncio.to_thread(_finish, folder, mirror.fetched, latest, decision)
-    return Exported(latest, folder, len(mirror.fetched))
+    return Exported(latest, folder, len(mirror.fetched), gap)
 
 
 def _finish(folder: Path, fetched: Iterable[Path], latest: QuorumCheckpoint, decision: Decision) -> None:

@@ -29,6 +29,7 @@ __all__ = [
     "Leaves",
     "Verified",
     "fetch",
+    "is_continuation",
     "latest_checkpoint",
     "verify_log",
     "verify_since",
@@ -54,6 +55,11 @@ until the verification has returned."""
 
 def _ignore(first: int, leaves: tuple[bytes, ...]) -> None:
     """Ignore the leaves."""
+
+
+def is_continuation(first_leaf: bytes) -> bool:
+    """Whether a log with this first leaf continues another."""
+    return _CONTINUATION in first_leaf
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +180,7 @@ async def verify_log(
 
     def look(first: int, given: tuple[bytes, ...]) -> None:
         nonlocal continued
-        continued |= first == 0 and _CONTINUATION in given[0]
+        continued |= first == 0 and is_continuation(given[0])
         leaves(first, given)
 
     begin = await verify_since(source, latest.checkpoint, past, leaves=look, progress=progress)
