@@ -7,6 +7,7 @@ import contextlib
 import dataclasses
 import io
 import os
+import re
 import shutil
 from unittest.mock import AsyncMock, Mock, patch
 
@@ -22,6 +23,7 @@ from keyquorum.cli.ui.cluster import view
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.keys import fetch_epochs, record
 from keyquorum.cluster.profile import load_profile
+from keyquorum.console.views import Views
 from keyquorum.data.key_requests import derive
 from keyquorum_coordinator.api.messages import ceremony_event
 from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
@@ -349,6 +351,27 @@ async def test_the_status_shows_what_custodians_signed(scene, monkeypatch):
         before.ClearField("epochs")
         before.ClearField("keys_digest")
         assert not (await client.status()).healthy
+
+
+async def test_no_invented_outage_is_marked_as_verified(scene, monkeypatch):
+    """All custodians serve, and sign that. The coordinator says that it has paused them."""
+    reporter = scene.running.server.status_reporter
+    async with connect(scene) as client:
+        views = Views(Mock(client=AsyncMock(return_value=client)), Mock())
+
+        async def verified():
+            page = re.sub(r"<[^>]*>", "", (await views.cluster(Mock())).body.decode())
+            return "|".join(re.findall(r"(.*) verified\s", page))
+
+        marked = await verified()
+        assert all(each in marked for each in ("Custodians", "serving", "Would it work?"))
+        lie = await reporter.status()
+        for each in lie.custodians:
+            each.health.circuit = "open"
+        monkeypatch.setattr(reporter, "status", AsyncMock(return_value=lie))
+        marked = await verified()
+        assert [each for each in ("not a quorum", "Custodians", "paused", "Would it work?") if each in marked] == []
+        assert "failures*" in printed(await client.status())
 
 
 async def test_the_list_of_keys_has_what_the_coordinator_left_out(scene, monkeypatch):

@@ -25,6 +25,7 @@ __all__ = [
     "custodian_health",
 ]
 
+_PAUSED = "paused after repeated failures"
 _FRESH_SECONDS = 25  # the coordinator asks each custodian for its state every 10 s
 
 
@@ -102,6 +103,11 @@ class CustodianHealth:
         return "locked" if self.why == "sealed" else self.why
 
     @property
+    def state_is_signed(self) -> bool:
+        """Whether :attr:`why` is the custodian's own word. The coordinator can pause one that has signed."""
+        return self.verified and self.why != _PAUSED
+
+    @property
     def serving(self) -> bool:
         """Whether it can currently release the keys that it holds."""
         return not self.why
@@ -176,7 +182,7 @@ def _why(said: pb.CustodianStatus, now: int) -> str:
     if not said.health.reachable:
         return "unreachable"
     if said.health.circuit == "open":
-        return "paused after repeated failures"
+        return _PAUSED
     if not fresh:
         return f"no report for {duration(now - said.described_at)}" if said.described_at else "no report yet"
     if said.described.ledger_alarms:

@@ -62,7 +62,7 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
     star = "*" if status.verified else ""
     yield _table(
         ("custodian", "", "state", f"circuit{star}", f"p95{star}", f"skew{star}", "epochs"),
-        [_custodian(each, "" if each.verified else star) for each in status.custodians],
+        [_custodian(each, star) for each in status.custodians],
     )
     yield _table(
         ("key", "epoch", "state", "age", "rotates", "serving", "can lose"),
@@ -168,14 +168,15 @@ def _jurisdiction(status: ClusterStatus, name: str) -> Sequence[Text]:
 
 
 def _custodian(each: CustodianHealth, star: str) -> Sequence[Text]:
+    state = (printable(each.why_in_words) or "serving") + ("" if each.state_is_signed else star)
     return (
         Text(each.custodian),
         Text(each.jurisdiction),
-        Text((printable(each.why_in_words) or "serving") + star, style="green" if each.serving else "red"),
+        Text(state, style="green" if each.serving else "red"),
         Text(printable(each.circuit), style="" if each.circuit == "closed" else "yellow"),
         Text(f"{each.latency_p95_ms:.0f} ms" if each.latency_p95_ms else "-"),
         Text(f"{each.clock_skew_ms / 1000:+.1f} s" if each.described_at else "-"),
-        Text(f"{len(each.holds)}{star}" if each.described_at else "-"),
+        Text(f"{len(each.holds)}{'' if each.verified else star}" if each.described_at else "-"),
     )
 
 
