@@ -381,6 +381,25 @@ def test_plans_repeat_nothing_renew_in_time_and_keep_replaced_keys_out(founded):
     assert founded.plan() == []
 
 
+@pytest.mark.parametrize(
+    ("kind", "changed"),
+    [("roster", {"expires_at": 2**32}), ("policy", {"expires_at": 2**32}), ("members", {"last_moment": 1})],
+)
+def test_a_plan_takes_no_dates_from_another_operators_proposal(founded, kind, changed):
+    """Per proposes what the file says, but for a lifetime, or so that it fails. Olga's script signs her plan."""
+    declared = {"log_url": "https://log.example", "classifications": ["second"], "owners": {}}
+    draft = next(each for each in founded.plan(**declared) if each.kind == kind)
+    sign, per = sign_roster if kind == "roster" else sign_bulletin, [key_of(founded, "per")]
+    his = founded.inbox("per").add(sign(replace(draft.content, **changed), per))
+    assert his.digest not in [each.digest for each in founded.apply(**declared)]
+
+
+def test_a_plan_keeps_a_longer_proposal_that_the_operator_has_signed(founded):
+    (draft,) = founded.plan(log_url="https://log.example")
+    hers = founded.inbox("olga").add(sign_roster(replace(draft.content, expires_at=2**32), [key_of(founded, "olga")]))
+    assert [each.digest for each in founded.plan(log_url="https://log.example")] == [hers.digest]
+
+
 def test_mistakes_in_the_file_are_named(called):
     for change, text in (
         ({"cluster": "other"}, "another cluster"),

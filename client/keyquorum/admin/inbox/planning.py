@@ -21,7 +21,7 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import MEMBERS, ROSTER, Document
 from keyquorum_core.joining.pools import is_pool, replicas_in
-from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -92,8 +92,17 @@ def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool
             needed.append(matching)
         # The coordinator could enter a version that it has withheld. Only another change of this slot excludes that.
         elif not matching or (draft.cluster_id and _is_withheld(view.register.last(draft.slot), matching)):
-            needed.append(pending if pending and _serves_as(pending, draft, now) else draft)
+            joins = pending and _serves_as(pending, draft, now) and _has_planned_dates(pending, draft, view)
+            needed.append(pending if pending and joins else draft)
     return needed
+
+
+def _has_planned_dates(pending: Document, draft: Document, view: OperatorView) -> bool:
+    """The file has no dates. Another operator could propose its content for a lifetime, or so that it never enters."""
+    if pending in view.signed(pending.slot):
+        return True
+    limited = isinstance(pending.content, Bulletin) and pending.content.last_moment
+    return not limited and pending.expires_at <= draft.expires_at + _EARLY + MAX_AHEAD
 
 
 def _is_withheld(complete: Document | None, in_force: Document) -> bool:
