@@ -18,6 +18,7 @@ from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum.cluster.profile import load_profile
 from keyquorum_coordinator.api.certificates import Callers, load_authority
 from keyquorum_core.attestation.development import DevelopmentVendor
+from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -398,6 +399,24 @@ def test_a_plan_keeps_a_longer_proposal_that_the_operator_has_signed(founded):
     (draft,) = founded.plan(log_url="https://log.example")
     hers = founded.inbox("olga").add(sign_roster(replace(draft.content, expires_at=2**32), [key_of(founded, "olga")]))
     assert [each.digest for each in founded.plan(log_url="https://log.example")] == [hers.digest]
+
+
+@pytest.mark.parametrize("version", [1, 2, 7])
+def test_an_operator_builds_on_no_invented_roster(founded, version):
+    """Per hands Olga the "newest roster", with his key for a custodian. He could then complete her renewal alone."""
+    founded.inbox("olga").view()  # writes her profile
+    real, (file, out) = founded.board.register.roster, (founded.root / name for name in ("sent.json", "next.json"))
+    first, *others = real.custodians
+    place = {"version": version, "previous": real.digest, "first_roster": real.cluster_id} if version > 1 else {}
+    his = replace(real, custodians=(replace(first, hpke=RecipientKey.generate().public), *others), **place)
+    signing = "--operator-key", founded.root / "olga/olga.key.json", "--out", out
+    file.write_bytes(sign_roster(his, [key_of(founded, "per")]))
+    said = founded.client("olga", "roster", "change", file, *signing)
+    assert not out.exists()
+    assert "your own roster" in said
+    file.write_bytes(sign_roster(his, [key_of(founded, each) for each in ("olga", "per")]))
+    founded.client("olga", "roster", "change", file, *signing)
+    assert out.exists()
 
 
 def test_mistakes_in_the_file_are_named(called):

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from keyquorum.admin.operators.lineage import own_roster
+from keyquorum.cluster.profile import load_profile
 from keyquorum_core.crypto.signing import peek_type, set_apart
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster
+from keyquorum_core.operators.succession import open_successor
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.differences import certificate_facts, changes
 
 __all__ = [
     "certificate_facts",
     "changes",
+    "check_current",
     "find_previous",
     "missing_signatures",
     "own_previous",
@@ -42,6 +46,37 @@ def own_previous(roster: Roster, *own: Path | None) -> Roster | None:
             if found and (found.digest, found.version + 1) == (roster.previous, roster.version):
                 return found
     return None
+
+
+def check_current(envelope: bytes, file: Path, profile: Path | None, keys: Sequence[Path]) -> bool:
+    """Check the roster in ``file`` with the signer's own: that of the profile, or else one beside the ``keys``.
+
+    Its successor gets all of its keys, and workers take any later roster that enough operators have signed. Returns
+    False if the signer has no other copy. Raises :class:`RefusedError` (``ROSTER``).
+    """
+    given, own = peek_roster(envelope), list[Roster | None]()
+    for path in filter(None, (profile, *(each.with_name("profile.toml") for each in keys))):
+        with suppress(KeyquorumError):
+            own.append(load_profile(path, expired=True).roster)
+    for path in (each.with_name("roster.json") for each in keys):
+        with suppress(KeyquorumError, OSError):
+            own.append(None if path.samefile(file) else own_roster(path.parent))
+    known = next((each for each in own if each and each.cluster == given.cluster), None)
+    if known is None or known.digest == given.digest:
+        return known is not None
+    # An older one could bring stolen keys back.
+    if given.version >= known.version and len(signers_among(known, envelope)) >= known.operator_threshold:
+        return True
+    with suppress(KeyquorumError):  # custodians can sign in place of lost operators
+        open_successor(envelope, known)
+        return True
+    raise RefusedError(
+        Reason.ROSTER,
+        f"{file} is older than your own roster, or too few of its operators have signed it",
+        expected=f"version {known.version}, {known.digest}, or a later one",
+        actual=f"version {given.version}, {given.digest}",
+        next_step="Name your own roster. If there are newer ones, first run `keyquorum roster follow` with them.",
+    )
 
 
 def find_previous(verified: Roster, *near: Path | None) -> Roster | None:

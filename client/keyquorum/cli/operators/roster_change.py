@@ -89,6 +89,7 @@ def change(
     Existing keys still work afterwards. If a card replaced a custodian, run `keyquorum key repair --replace` and then
     `keyquorum key rotate`. If you changed the committee or the quorum rule, run `keyquorum key rotate --fresh`.
     """
+    from keyquorum.admin.operators.roster_review import check_current
     from keyquorum.admin.operators.rosters import change_roster, parse_witness, rule_of
     from keyquorum.cluster.files.documents import load_document
     from keyquorum.cluster.files.keyfiles import unlock, write_new
@@ -97,7 +98,13 @@ def change(
 
     if not all("=" in each for each in address or ()):
         raise typer.BadParameter("must be ID=HOST:PORT or ID=none", param_hint="--address")
-    known = peek_roster(read_bytes(current, "roster"))
+    envelope = read_bytes(current, "roster")
+    known = peek_roster(envelope)
+    if not check_current(envelope, current, profile, operator_key):
+        output.note(
+            f"WARNING: you have no profile to check {current} with, and the next roster gets all of its keys. Unless it"
+            f" is your own copy, compare its digest with several custodians' admins first: {known.digest}"
+        )
     ask = output.passphrase_source(passphrase_file)
     signers = [unlock(path, "operator", None, ask) for path in operator_key]
     leaving = set(drop_operator or ())
