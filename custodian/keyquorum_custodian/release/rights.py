@@ -17,6 +17,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy import revocation_lists
+from keyquorum_core.times import moment
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 
@@ -24,7 +25,8 @@ __all__ = ["Rights"]
 
 
 class Rights:
-    """Raises :class:`RefusedError`: ``REVOKED``, ``EXPIRED``, ``GRANT``, ``LEDGER_UNWITNESSED``, ``STALE``."""
+    """Raises :class:`RefusedError`: ``REVOKED``, ``EXPIRED``, ``NOT_YET_VALID``, ``GRANT``, ``STALE`` and
+    ``LEDGER_UNWITNESSED``."""
 
     def __init__(self, changes: Changes, old: RevokedGrants) -> None:
         self._changes = changes
@@ -34,6 +36,10 @@ class Rights:
         about, what = header.description, f"grant {grant.id}"
         # The coordinator could keep using a grant that has expired or was revoked.
         grant.require_in_force(now, revoked=self._is_ended(about.owner, about.owner_identity, grant.id))
+        # A grantee chooses the date of its request's grant. A log that begins before it would count the runs again.
+        if grant.runs and now < grant.issued_at:
+            step = "Wait until then, and compare the clocks of its signer and the custodian."
+            raise RefusedError(Reason.NOT_YET_VALID, f"{what} begins at {moment(grant.issued_at)}", next_step=step)
         topic = Topic(DataSetValue.KIND, about.name, about.owner_identity)
         values = self._changes.restricting(topic)
         # The coordinator could keep a data set that its owner has removed or replaced.

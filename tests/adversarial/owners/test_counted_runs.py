@@ -2,6 +2,7 @@
 
 import hashlib
 import secrets
+from contextlib import closing, suppress
 
 import pytest
 
@@ -14,8 +15,10 @@ from keyquorum_core.ledger.proofs import reader_of
 from keyquorum_core.ledger.segments import cut_segment
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.ledger.reader import Reader
+from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
+from tests.support.custodian import THREE
 from tests.support.data_sets import Scene
-from tests.support.scenes import gate
+from tests.support.scenes import changes, gate
 
 
 @pytest.fixture(scope="module")
@@ -25,8 +28,8 @@ def scene(tmp_path_factory):
     made.committee.close()
 
 
-def limited(scene, runs):
-    return scene.grant(runs=runs, to_identity=scene.committee.owner.identity.public.fingerprint)
+def limited(scene, runs, **members):
+    return scene.grant(runs=runs, to_identity=scene.committee.owner.identity.public.fingerprint, **members)
 
 
 def ask(scene, grant, job=None, *, new_worker=True):
@@ -140,3 +143,25 @@ def test_a_new_ledger_does_not_begin_the_count_again(scene):
     grant = Grant.peek(signed)
     with pytest.raises(KeyquorumError, match="older than this ledger"):
         Reader(scene.node.keystore, NewLog(), "", lambda: gate.START + 1).runs.require_left(grant, "a" * 26, "0" * 64)
+
+
+def test_a_grant_that_is_dated_ahead_has_its_run_in_only_one_ledger(tmp_path):
+    """The grant of a request has the date that the grantee wrote, and the coordinator times the continuation."""
+    scene, released = Scene(tmp_path, THREE, 2), []
+
+    def run():
+        request = ask(scene, grant)
+        committee.ledger.append(run_of(request).to_bytes())
+        changes.show(committee)
+        with suppress(KeyquorumError):
+            released.append(committee.nodes["ch-1"].gate.release(request))
+
+    with closing(scene.committee) as committee:
+        changes.let_ledger_decide(committee)
+        grant = limited(scene, 1, issued_at=gate.START + 20)
+        run()
+        committee.clock.now += 10
+        continue_with(committee, list(committee.ledger.contents))
+        committee.clock.now += 10
+        run()
+    assert len(released) == 1

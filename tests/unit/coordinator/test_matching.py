@@ -49,6 +49,7 @@ TCB = refused(Reason.TCB, "recipient")
         ([refused(Reason.KEY_STATE, "key")] * 3 + [TCB] * 2, Cause.JOB),
         ([refused(Reason.KEY_STATE, "key")] + [AWAY] * 4, Cause.CLUSTER),  # one custodian cannot end a job
         ([refused(Reason.POLICY, "policy")] * 3, Cause.MISMATCH),
+        ([refused(Reason.NOT_YET_VALID, "data")] * 3, Cause.CLUSTER),
         ([refused(Reason.EXPIRED, "window")] * 3, Cause.CLUSTER),  # the coordinator's clock says otherwise
         ([refused(Reason.SEALED)] * 3, Cause.CLUSTER),
     ],

@@ -135,6 +135,8 @@ def _of_refusal(refusal: KeyquorumError, valid: bool) -> Cause:
         return Cause.CLUSTER
     if check == "recipient":
         return _RECIPIENT.get(refusal.reason, Cause.WORKER)
+    if check == "data" and refusal.reason is Reason.NOT_YET_VALID:
+        return Cause.CLUSTER  # a grant was dated by a clock that is ahead
     if check == "window" and valid:
         return Cause.CLUSTER  # the custodian's clock is wrong
     return _CHECKS.get(check, Cause.JOB)
