@@ -288,7 +288,10 @@ class Log:
                     self._take_up()
                     continue
                 begin = self._edge.size
-                new = {number: leaf for number, (_, leaf) in zip(numbers, requests, strict=True) if number >= begin}
+                new: dict[int, bytes] = {}
+                for number, (_, leaf) in zip(numbers, requests, strict=True):
+                    if number >= begin:
+                        new.setdefault(number, leaf)  # of two leaves with one request id, the store keeps the first
                 addition = Addition(self._edge.range, [new[number] for number in sorted(new)])
                 if self._commit(addition):
                     return self._entries(requests, numbers, addition)

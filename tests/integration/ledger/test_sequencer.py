@@ -99,6 +99,23 @@ async def test_the_same_request_again_has_the_same_place_and_another_leaf_is_ref
     await sequencer.close()
 
 
+def test_two_leaves_with_one_request_id_in_one_batch_sign_the_stored_leaf(tmp_path: Path) -> None:
+    """A change that is entered twice gives two leaves if a second ends between the calls."""
+    config, log = make_log(tmp_path)
+    first, second, other = log.add([(b"a", leaf(1)), (b"a", leaf(2)), (b"b", leaf(3))])
+    assert isinstance(second, StateError)
+    assert second.reason is Reason.EXISTS
+    assert [(each.index, each.leaf_hash) for each in (first, other)] == [
+        (0, leaf_hash(leaf(1))),
+        (1, leaf_hash(leaf(3))),
+    ]
+    log.close()
+    log = open_log(config)
+    assert log.find(b"a") == (0, leaf(1))
+    assert log.latest.checkpoint == first.checkpoint.checkpoint
+    log.close()
+
+
 async def test_the_same_leaf_under_two_request_ids_is_two_leaves(tmp_path: Path) -> None:
     _, log = make_log(tmp_path)
     sequencer = Sequencer(log)
