@@ -205,7 +205,7 @@ async def test_the_exit_code_of_a_reviewed_job_does_not_decide_whether_a_stoppin
 async def test_the_owner_of_the_data_sees_development_hardware_on_any_rank(monkeypatch, development):
     first = replace(Leaf.parse(json.loads(VECTORS.read_text())["leaf"].encode()), data=("d" * 64,))
 
-    async def scan(roster, word, see, log, ca):
+    async def scan(roster, word, see, log, ca, warn):
         for index, key in enumerate(first.ranks):
             see(index, replace(first, recipient_sha256=key, development=development[index]))
 
