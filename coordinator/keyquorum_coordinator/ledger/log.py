@@ -137,7 +137,9 @@ class Log:
                 if stored.head < latest.checkpoint.size:  # otherwise only a checkpoint is missing, not a leaf
                     gap = error
             edge = self._edge
-            if edge.tiled != stored.tiled or edge.size > stored.head:
+            # After a failover, the store can have other leaves than those that were read from it before.
+            is_doubtful = not self.confirmed or edge.size > self._latest.checkpoint.size
+            if is_doubtful or edge.tiled != stored.tiled or edge.size > stored.head:
                 edge = Edge(stored.tiled, stored.edge)
             leaves = self._leaves.leaves(edge.size, stored.head)
             if len(leaves) == stored.head - edge.size:

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 from alembic.autogenerate import compare_metadata
@@ -23,6 +24,7 @@ from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.log import Entry, Log
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
+from keyquorum_coordinator.ledger.stores.leaf_store import MovedError
 from keyquorum_coordinator.storage.database import Base, Database, make_engine
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.types import parse_leaf
@@ -143,6 +145,61 @@ def test_a_lost_lock_cannot_fork_the_log(server: Postgres, shared: tuple[Coordin
     for log in (first, second):
         log.follow()
         handed_out.check(log)
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+def test_a_slow_coordinator_stores_no_leaf_at_a_place_that_is_in_a_tile(
+    server: Postgres, shared: tuple[CoordinatorConfig, Log, Log], monkeypatch: pytest.MonkeyPatch, is_adopted: bool
+) -> None:
+    """The other one fills the tile and deletes its rows, so the primary key does not stop the slow one."""
+    config, slow, other = shared
+    add(slow, *range(255))
+    check_head = slow._leaves._check_head
+
+    def late(*arguments: Any) -> None:
+        check_head(*arguments)
+        monkeypatch.undo()
+        server.terminate_lock_holders()
+        add(other, 255)
+        other.seal()
+
+    monkeypatch.setattr(slow._leaves, "_check_head", late)
+    if is_adopted:
+        with pytest.raises(MovedError):
+            slow._leaves.adopt(255, [leaf(255)], [None])
+    assert add(slow, 300)[0].index == 256
+    with contextlib.closing(open_log(config)) as started:
+        assert started.find(request(300)[0]) == (256, leaf(300))
+
+
+def test_a_row_that_an_earlier_release_stored_below_the_tiles_does_not_count(
+    server: Postgres, shared: tuple[CoordinatorConfig, Log, Log]
+) -> None:
+    config, first, _ = shared
+    add(first, *range(256))
+    first.seal()
+    with server.connect(config.ledger_database.rpartition("/")[2]) as slow:
+        slow.execute("INSERT INTO ledger_leaves VALUES (250, %s)", (leaf(999),))
+    with contextlib.closing(open_log(config)) as started:
+        assert list(started.segment(250, 251, 256).leaves) == [leaf(250)]
+        add(started, 256)
+        assert all_leaves(started) == [leaf(number) for number in range(257)]
+
+
+def test_after_a_failover_the_stored_leaves_are_signed_and_not_those_in_memory(
+    server: Postgres, shared: tuple[CoordinatorConfig, Log, Log]
+) -> None:
+    """A replica lacks a leaf that has no checkpoint yet. Another coordinator stores its own there, and dies."""
+    config, first, _ = shared
+    add(first, 0)
+    first._leaves.append(1, 1, [request(1)])
+    with contextlib.closing(open_log(config, unconfirmed=True)) as waiting:
+        with server.connect(config.ledger_database.rpartition("/")[2]) as replica:
+            replica.execute("DELETE FROM ledger_leaves WHERE number = 1; DELETE FROM ledger_requests WHERE number = 1")
+        first._leaves.append(1, 1, [request(2)])
+        waiting.confirm(waiting.server())
+    with contextlib.closing(open_log(config)) as started:
+        assert all_leaves(started) == [leaf(0), leaf(2)]
 
 
 def test_both_without_a_lock_still_write_one_log(

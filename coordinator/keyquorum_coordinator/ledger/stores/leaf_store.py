@@ -35,7 +35,12 @@ _SERVER = "pg_postmaster_start_time()::text"
 _ADD_LEAF = "INSERT INTO ledger_leaves (number, leaf) VALUES (?, ?)"
 _ADD_REQUEST = "INSERT INTO ledger_requests (request_id, number) VALUES (?, ?)"
 _FIND = "SELECT request_id, number FROM ledger_requests WHERE request_id IN ({})"
-_END = "SELECT coalesce((SELECT max(number) + 1 FROM ledger_leaves), (SELECT min(tiled) FROM ledger_log))"
+# Earlier releases could store a row below ``tiled``. It is no leaf of the log, so no query may count it.
+_END = "SELECT coalesce((SELECT max(number) + 1 FROM ledger_leaves WHERE number >= tiled), tiled) FROM ledger_log"
+_LEAVES = (
+    "SELECT leaf FROM ledger_leaves WHERE number >= ? AND number < ?"
+    " AND number >= (SELECT min(tiled) FROM ledger_log) ORDER BY number"
+)
 
 
 class LedgerBase(DeclarativeBase):
@@ -144,7 +149,9 @@ class LeafStore(SqlStore):
             if row is None:
                 raise self._absent()
             count, first, last = connection.execute(
-                select(func.count(), func.min(LeafRow.number), func.max(LeafRow.number))
+                select(func.count(), func.min(LeafRow.number), func.max(LeafRow.number)).where(
+                    LeafRow.number >= row.tiled
+                )
             ).one()
             edge = {level: bytes(hashes) for level, hashes in connection.execute(select(EdgeRow.level, EdgeRow.hashes))}
         head = row.tiled + count
@@ -160,9 +167,8 @@ class LeafStore(SqlStore):
 
     def leaves(self, first: int, last: int) -> list[bytes]:
         """Leaves ``first`` … ``last`` - 1. Leaves that are already in tiles, or not written yet, are left out."""
-        query = "SELECT leaf FROM ledger_leaves WHERE number >= ? AND number < ? ORDER BY number"
         with self._errors(), plain_transaction(self._engine) as connection:
-            return [bytes(leaf) for (leaf,) in connection.execute(query, (first, last)).fetchall()]
+            return [bytes(leaf) for (leaf,) in connection.execute(_LEAVES, (first, last)).fetchall()]
 
     def number_of(self, request_id: bytes) -> int | None:
         """The number of the leaf with this request id. None if there is none."""
@@ -211,6 +217,7 @@ class LeafStore(SqlStore):
                 connection.executemany(_ADD_LEAF, list(enumerate(leaves, head)))
                 if numbers:
                     connection.executemany(_ADD_REQUEST, list(numbers.items()))
+                self._check_not_tiled(connection, head)
         except IntegrityError:  # another coordinator adopts the same leaves
             raise MovedError from None
 
@@ -235,6 +242,7 @@ class LeafStore(SqlStore):
                     connection.executemany(_ADD_LEAF, list(new.values()))
                     connection.executemany(_ADD_REQUEST, [(name, number) for name, (number, _) in new.items()])
                     connection.execute("UPDATE ledger_log SET checkpointed = ?", (checkpointed,))
+                    self._check_not_tiled(connection, head)
         except IntegrityError:  # another sequencer wrote at the same time, and was faster
             raise MovedError from None
         return [known[request_id] if request_id in known else new[request_id][0] for request_id, _ in requests]
@@ -259,6 +267,11 @@ class LeafStore(SqlStore):
         # On PostgreSQL, another coordinator can write too, for example one that has lost its lock.
         ((end,),) = connection.execute(_END).fetchall()
         if end != head:
+            raise MovedError
+
+    def _check_not_tiled(self, connection: Statements, head: int) -> None:
+        """Call this after the insert. The primary key does not protect a place whose leaf has moved into a tile."""
+        if connection.execute("SELECT 1 FROM ledger_log WHERE tiled > ?", (head,)).fetchall():
             raise MovedError
 
     def _find(self, connection: Statements, request_ids: Sequence[bytes]) -> dict[bytes, int]:
