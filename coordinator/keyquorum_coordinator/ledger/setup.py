@@ -30,7 +30,15 @@ from keyquorum_core.ledger.tiles import Tile
 RequestIds = Callable[[Sequence[bytes]], list[bytes | None]]
 """Finds the request ids of recovered leaves, so that none is written twice. Blocking."""
 
-__all__ = ["check_log_key", "create_ledger", "open_log", "restore_checkpoint", "restore_leaves", "verify_log"]
+__all__ = [
+    "check_log_key",
+    "create_ledger",
+    "open_log",
+    "restore_checkpoint",
+    "restore_leaves",
+    "stored_checkpoint",
+    "verify_log",
+]
 
 
 def create_ledger(config: CoordinatorConfig, signer: LogSigner, *, now: int) -> None:
@@ -73,6 +81,15 @@ def open_log(
         log = Log(signer, leaves, checkpoints, tiles, clock=clock, read_only=read_only, unconfirmed=unconfirmed)
         keep()
     return log
+
+
+def stored_checkpoint(config: CoordinatorConfig, keys: LogKeys) -> SignedCheckpoint:
+    """The last cosigned checkpoint in the store, or else the latest one. It is not compared with the leaves.
+
+    Raises as :meth:`CheckpointStore.read` and :func:`open_checkpoint`."""
+    with _stores(config, keys.origin) as (_, checkpoints, _):
+        latest, witnessed = checkpoints.read()
+    return open_checkpoint(witnessed or latest, keys)
 
 
 def verify_log(config: CoordinatorConfig, progress: Callable[[int, int], None]) -> SignedCheckpoint:

@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from sqlalchemy import update
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
@@ -19,8 +20,9 @@ from keyquorum_coordinator.ledger.outbox import find_request_ids
 from keyquorum_coordinator.ledger.restoring import recovery
 from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.setup import open_log, restore_leaves
+from keyquorum_coordinator.ledger.stores.leaf_store import LeafRow
 from keyquorum_coordinator.storage.database import Database, make_engine
-from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_core.leaves.continuation import follow_continuation
 from keyquorum_core.ledger.replay import plan
@@ -104,6 +106,15 @@ class Scene:
         for name in self.committee.ids:
             with sqlite3.connect(self.committee.directory(name) / FILE) as connection:
                 connection.execute("DELETE FROM leaves")
+
+    def store_another_leaf(self, number: int) -> None:
+        """What releases 0.1 and 0.2 left behind if one batch had two leaves with one request id."""
+        engine = make_engine(self.config.ledger_database_url)
+        with engine.begin() as connection:
+            connection.execute(update(LeafRow).where(LeafRow.number == number).values(leaf=leaf(-1)))
+        engine.dispose()
+        with pytest.raises(RefusedError, match="does not match a checkpoint that it signed"):
+            open_log(self.config, unconfirmed=True)
 
     async def release(self, running: Running) -> None:
         """A new job's owner gets shares from all custodians."""
@@ -231,16 +242,33 @@ async def test_without_copies_it_writes_nothing_until_an_auditor_has_one(scene: 
         await scene.release(running)
 
 
-async def test_a_continuation_releases_keys_again(scene: Scene) -> None:
+async def test_a_backup_from_before_a_wrong_stored_leaf_gets_the_signed_one_from_custodians(scene: Scene) -> None:
+    backup = scene.dump()
+    async with scene.coordinator() as running:
+        await scene.add(running, 5)
+        before = all_leaves(running.server.sequencer._ledger)
+    scene.store_another_leaf(len(before) - 2)
+    scene.restore(backup)
+    async with scene.coordinator() as running:
+        await scene.release(running)
+        assert all_leaves(running.server.sequencer._ledger)[: len(before)] == before
+
+
+@pytest.mark.parametrize("damage", ["lost leaves", "another leaf than the signed one"])
+async def test_a_continuation_releases_keys_again(scene: Scene, damage: str) -> None:
     backup = scene.dump()
     async with scene.coordinator() as running:
         await scene.release(running)
         await scene.add(running, 5)
         seen = running.server.sequencer.latest.checkpoint
-    scene.restore(backup)
+        await eventually(lambda: running.server.sequencer.witnessed.checkpoint == seen)
     scene.forget_copies()
-    async with scene.coordinator("behind"):
-        pass
+    if damage == "lost leaves":
+        scene.restore(backup)
+        async with scene.coordinator("behind"):
+            pass
+    else:
+        scene.store_another_leaf(seen.size - 2)
     database = scene.postgres.database() if scene.postgres is not None else ""
     jobs = Database(make_engine(scene.config.database_url))
     made = continue_log(scene.config, jobs, now=int(scene.committee.clock()), database=database)

@@ -23,7 +23,7 @@ from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig
 from keyquorum_coordinator.ledger.log import Entry, Log
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
 from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest, read_newest
-from keyquorum_coordinator.ledger.setup import create_ledger, open_log
+from keyquorum_coordinator.ledger.setup import create_ledger, open_log, stored_checkpoint
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, encode_log_key, load_log_key
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, JobRow, ReleaseRow
@@ -135,7 +135,10 @@ def _last(config: CoordinatorConfig, log: LogKeys, checkpoint: bytes, *, anyway:
     last = max(found, key=lambda each: each.checkpoint.size, default=None)
     try:
         stored = open_log(config, unconfirmed=True)
-    except KeyquorumError:
+    except KeyquorumError as error:
+        # The store has another leaf than the log has signed, so the signed one is lost.
+        if error.reason is Reason.LEDGER_FORK:
+            return max([*found, stored_checkpoint(config, log)], key=lambda each: each.checkpoint.size)
         if last is None:
             raise
         return last

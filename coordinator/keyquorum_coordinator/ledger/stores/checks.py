@@ -42,7 +42,8 @@ def check_root(signed: SignedCheckpoint, tree: TileTree) -> None:
             "the stored log does not match a checkpoint that it signed",
             expected=f"root {signed.checkpoint.root.hex()} at {size} leaves",
             actual=f"root {root.hex()}" if root else f"{tree.size} leaves",
-            next_step="Restore the newest backup of the ledger's database, its checkpoint and its object store",
+            next_step="Restore an older backup of the ledger's database and its checkpoint. If none helps, run"
+            " `keyquorum-coordinator ledger continue`; see docs/guides/coordinator/ledger.md",
         )
 
 
