@@ -93,7 +93,8 @@ def _check_number(seat: CeremonySeat, plan: CeremonyPlan, newest: EpochRow | Non
 
 
 def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan) -> None:
-    seen = seat.keystore.seen_epoch(plan.key_id)
+    # A new custodian knows the key's numbers only from the ledger.
+    seen = max(seat.keystore.seen_epoch(plan.key_id), seat.newest_number(plan.key_id))
     # One plan could use up all epoch numbers, so that the key can never be rotated again.
     if plan.epoch > seen + MAX_SKIPPED:
         raise RefusedError(
@@ -101,6 +102,8 @@ def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan) -> None:
             "the ceremony plan skips too many epoch numbers",
             expected=f"{seen + 1}…{seen + MAX_SKIPPED}",
             actual=plan.epoch,
+            next_step="If another custodian needs this number, first send an order made with"
+            f" `keyquorum key rotate --epoch {seen + MAX_SKIPPED} --out FILE`. It may fail. Then rotate again.",
         )
 
 

@@ -10,10 +10,17 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import MAX_SKIPPED, NO_EPOCH, CeremonyPlan, new_ceremony_id, renumbered
+from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from tests.support.ceremonies import Make, Rebuild, certificate_of, derived, refused
+from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.policy.bundle import PolicyBundle
+from tests.support.ceremonies import Make, Rebuild, approve, certificate_of, derived, refused
 from tests.support.custodian import Committee, build_committee
+from tests.support.policies import ALLOW_ALL
+from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.gate import Clock
+from tests.support.scenes.transitions import next_roster, vouch
+from tests.support.vendor import bulletin
 
 POLICY = KeyPolicy(retain_seconds=600)
 ME = "ch-1"
@@ -161,6 +168,36 @@ def test_a_plan_skips_at_most_a_thousand_numbers(committee: Committee, key_id: s
         assert error.expected == f"{newest + 1}…{newest + MAX_SKIPPED}"
     make(newest + MAX_SKIPPED).activate()
     assert derived(committee, newest + MAX_SKIPPED, key_id)
+
+
+def test_a_new_custodian_takes_part_in_a_key_with_a_thousand_epochs(committee: Committee) -> None:
+    let_ledger_decide(committee)
+    enter(committee, Make.rotate(committee, "key-1", epoch=MAX_SKIPPED).confirm().certificate)
+    next_roster(committee, add=("jp-1", "JP"), rule={"at_least": 3})
+    vouch(committee)
+    policy = PolicyBundle.make("custodian", committee.ids, {"a.cedar": ALLOW_ALL}).body()
+    committee.nodes["jp-1"].bulletins.accept(
+        sign_bulletin(bulletin("policy", policy, 2), [committee.operator.identity])
+    )
+    too_far = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=2 * MAX_SKIPPED + 1)
+    refused(Reason.CEREMONY, too_far.propose_one, "jp-1")
+    fresh = Make.rotate(committee, "key-1", kind=Kind.GENERATE)
+    for name in committee.ids:
+        approve(committee, name, fresh.envelope)
+    enter(committee, fresh.confirm().certificate)
+    assert derived(committee, MAX_SKIPPED + 1)
+
+
+def test_operators_can_lead_a_custodian_to_a_number_that_is_too_far(committee: Committee) -> None:
+    """Liars can make a restored custodian count such a number as used."""
+    store = committee.nodes[ME].keystore
+    with store.transaction():
+        store.take_epoch("key-1", MAX_SKIPPED + 1, "")
+    error = refused(Reason.CEREMONY, Make.rotate(committee, "key-1", epoch=MAX_SKIPPED + 2).propose_one, "is-1")
+    assert f"--epoch {MAX_SKIPPED + 1}" in error.next_step
+    step = Make.rotate(committee, "key-1", epoch=MAX_SKIPPED + 1, present=["is-1", "no-1"]).propose()
+    step.cancel()
+    Make.rotate(committee, "key-1", epoch=MAX_SKIPPED + 2).activate()
 
 
 # -- certificates that come late ---------------------------------------------------------------------------------------
