@@ -65,6 +65,7 @@ reads the ledger again."""
 
 _RELEASES: Final = 256  # releases to read at a time
 _MAX_FILE: Final = 16 << 20
+_MAX_BLOB: Final = 2 << 20  # more than any honest gift
 
 
 class Snapshot:
@@ -364,7 +365,9 @@ def _records_after_epochs(keystore: Keystore) -> Iterator[Record]:
             "found_at": found_at[each.ceremony_id, each.custodian],
             "what": each.what,
         }
-        yield Record("accusation", about, join(each.statement, each.sealed))
+        # With a gift that fits into no record, one custodian could make every later backup fail.
+        sealed = each.sealed if len(each.sealed) <= _MAX_BLOB else b""
+        yield Record("accusation", about, join(each.statement, sealed))
     yield from _leases(keystore)
     yield from _quarantine(keystore)
     for ak, sealed in keystore.select("SELECT ak, sealed FROM tpm_states ORDER BY ak"):

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
 import shutil
 
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, REQUEST_LIFETIME, RebuildRequest, open_gift
+from keyquorum_core.ceremony.rebuild import (
+    GIFT_TYPE,
+    REBUILD_REQUEST_TYPE,
+    REQUEST_LIFETIME,
+    Gift,
+    RebuildRequest,
+    open_gift,
+)
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
@@ -14,6 +22,7 @@ from keyquorum_core.errors import Reason
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.custodian import new_roster
 from tests.support.scenes.promises import open_committee
+from tests.support.scenes.restoring import wreck_and_restore
 
 PRESENT = ("ch-1", "ch-2", "jp-1", "no-1")
 
@@ -91,3 +100,16 @@ def test_what_is_recorded_of_a_repair_opens_with_no_key_that_a_custodian_keeps(t
         for _, part in repair.gifts:
             gift = SealedPart(part.sender, "is-1", part.sealed)
             refused(Reason.CEREMONY, open_gift, repair.plan, gift, store.recipient())
+
+
+def test_a_huge_gift_does_not_end_the_targets_backups(tmp_path):
+    with open_committee(tmp_path, 5) as (committee, _):
+        Make.rotate(committee, "key-1", present=PRESENT).activate()
+        repair, blob = Rebuild(committee, "key-1", 2, "is-1").give(), bytes(33 << 20)
+        gift = Gift(repair.plan.digest, "no-1", "is-1", hashlib.sha256(blob).hexdigest())
+        statement = sign(committee.nodes["no-1"].keystore.identity(), GIFT_TYPE, gift.to_payload())
+        repair.gifts[-1] = statement, SealedPart("no-1", "is-1", blob)
+        repair.restore_one()
+        wreck_and_restore(committee, "is-1")
+        (kept,) = committee.open("is-1").keystore.accusations()
+        assert (kept.custodian, kept.statement) == ("no-1", statement)
