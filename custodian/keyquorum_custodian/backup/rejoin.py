@@ -37,6 +37,7 @@ from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.times import duration
 from keyquorum_custodian.backup.unproven import approved_without, ask_without, withdraw_question
 from keyquorum_custodian.keys.epochs import Epochs
+from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.restore_state import Mark, RestoreState, write_mark
 from keyquorum_custodian.keystore.store import Keystore
@@ -140,6 +141,7 @@ class Restoration:
             if "peer" in error.details:
                 self._objected_at.setdefault(error.details["peer"], now)
             raise
+        proof = self._believed(proof, now)
         self._take(mark, proof, now)
         self._questions.clear()
         return proof
@@ -202,6 +204,32 @@ class Restoration:
                     continue
                 if claimed.kind in self._kinds:
                     self._bulletins.accept(envelope, Source.TESTIMONY)
+
+    def _believed(self, proof: Proof, now: int) -> Proof:
+        """The proof without the claims about epochs that this custodian can check by itself."""
+        rosters = self._rosters_of_log()
+
+        def is_in_log(where: tuple[str, int]) -> bool:
+            row = self._keystore.epoch(*where)
+            return row is not None and peek_certificate(row.certificate).plan.roster_digest in rosters
+
+        # One liar could take any epoch from this custodian, which would repeat the lie to the next restored one.
+        withhold = {where: names for where, names in proof.withhold.items() if not is_in_log(where)}
+        retire = {where: at for where, at in proof.retire.items() if not is_in_log(where)}
+        # With a time in the future, the epoch would stay open for new jobs after its real rotation.
+        retire = {where: min(at, now) for where, at in retire.items()}
+        return dataclasses.replace(proof, withhold=withhold, retire=retire)
+
+    def _rosters_of_log(self) -> set[str]:
+        """The digests of the last rosters under which the present log has decided on all rotations and erasures."""
+        found = set()
+        for (payload,) in self._keystore.select("SELECT payload FROM rosters ORDER BY version DESC"):
+            roster = Roster.parse(blob(payload))
+            # A continuation could leave out an erasure.
+            if not roster.cluster_id or roster.log_key != self._roster.log_key:
+                break
+            found.add(roster.digest)
+        return found
 
     def _take(self, mark: Mark, proof: Proof, now: int) -> None:
         withheld = {**(mark.withheld or {}), **proof.withhold}

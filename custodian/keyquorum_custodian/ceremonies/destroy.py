@@ -30,6 +30,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_date, ch
 from keyquorum_core.ceremony.states import State, Step
 from keyquorum_core.changes.epochs import Erasure, Span, epoch_topic, erasure_of, key_topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.legacy.epoch_lists import old_epoch
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonySeat, wrong_state
 from keyquorum_custodian.keys.epochs import load_epoch
@@ -88,7 +89,11 @@ class Destroying:
     def _retired_at(self, row: EpochRow) -> int | None:
         """When the epoch was retired, unless no decided epoch has taken its place."""
         seat = self._seat
-        if not seat.changes.cluster_id or seat.keystore.followed_at(row.key_id, row.epoch) is not None:
+        followed_at = seat.keystore.followed_at(row.key_id, row.epoch)
+        # A liar could testify that an active epoch was retired long ago, and so have it erased.
+        if seat.restore_state.mark is not None and row.retired_at is not None:
+            return None if followed_at is None else max(row.retired_at, followed_at)
+        if not seat.changes.cluster_id or followed_at is not None:
             return row.retired_at
         decided = seat.changes.decided(key_topic(row.key_id))
         # A certificate in a fork must not cause the erasure of the only epoch that can serve.
@@ -173,6 +178,21 @@ class Destroying:
                 seat.keystore.scrub()
             else:
                 self.finish(seat.row(waiting.ceremony_id))
+
+    def follow_import(self) -> None:
+        """Erase the epochs that every custodian had erased when the ledger imported them. Raises as :meth:`carry_out`.
+
+        An old disk or backup would bring them back, because the ledger has no erasures from before the upgrade."""
+        seat = self._seat
+        for held in seat.epochs.all():
+            name = f"{held.key_id}/{held.epoch}"
+            imported = seat.changes.newest(old_epoch(name))
+            # A quorum has listed it as erased, so an honest custodian had the consents of all.
+            if imported is not None and imported.means == f"{name}/{held.certificate_digest}":
+                seat.epochs.remove(held.key_id, held.epoch)
+                self._erase(held.key_id, held.epoch, None)
+                with contextlib.suppress(StateError):  # as in `carry_out`
+                    seat.keystore.scrub()
 
     def _was_stopped(self, erasure: Erasure) -> bool:
         """Whether a notice in a lost log has come after the consents, and owners depend on the epoch."""

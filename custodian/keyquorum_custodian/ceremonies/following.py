@@ -56,6 +56,7 @@ class Following:
             elif kind == epoch_lists.KIND:
                 for key_id in {held.key_id for held in self._seat.epochs.all()}:
                     self._retire(key_id, self._seat.imported(key_id))
+                Destroying(self._seat).follow_import()
             else:
                 self._register(change)
             self._restricted = change.index + 1

@@ -134,7 +134,7 @@ class RestoreState:
                 f"epoch {epoch} of key {key_id} is withheld: it was destroyed after this custodian's backup was made",
                 expected="an epoch that no other custodian reports as destroyed",
                 actual=f"destroyed, according to {', '.join(names)}",
-                next_step="Ask the operators to destroy it again: `keyquorum key destroy`.",
+                next_step="If the operators confirm that, they destroy it again: `keyquorum key destroy`.",
             )
 
     def change(self, mark: Mark) -> None:

@@ -15,7 +15,8 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.policy.lists import ControlledList, ListEntry
-from tests.support.ceremonies import refused
+from keyquorum_custodian.backup.rejoin import Restoration
+from tests.support.ceremonies import Destroy, refused
 from tests.support.custodian import THREE, new_roster
 from tests.support.data_sets import FIVE, Scene
 from tests.support.policies import ALLOW_ALL
@@ -306,6 +307,27 @@ def test_a_restore_after_a_continuation_ends_no_grant_with_runs(scene, made):
     runs = restore(scene, backup).gate.runs
     runs.require_left(later, "a" * 26, "2" * 64)
     refused(Reason.GRANT, runs.require_left, earlier, "a" * 26, "2" * 64)
+
+
+@pytest.mark.parametrize("source", ["a backup", "an old disk"])
+def test_an_epoch_that_was_destroyed_before_the_upgrade_does_not_come_back(scene, tmp_path, monkeypatch, source):
+    """The testimonies are those of a liar and of a new custodian, which has never had the epoch."""
+    committee = scene.committee
+    backup, copy = restoring.back_up(committee, ME), copy_disk(committee, tmp_path / "copy")
+    Destroy(committee, "key-1", 1).approve().erase()
+    let_ledger_decide(committee)
+    enter(committee, *offers(committee))
+    if source == "a backup":
+        known = Restoration.known
+        monkeypatch.setattr(Restoration, "known", lambda own, to="": replace(known(own, to), epochs={}))
+        node = restore(scene, backup)
+    else:
+        (copy / "roster.json").write_bytes(committee.roster_envelope)
+        node = reset_disk(committee, copy)
+        vouch(committee)
+    assert ME in serving(committee)
+    refused(Reason.KEY_STATE, node.gate.release, committee.owner_request())
+    assert not node.keystore.select("SELECT 1 FROM seeds")
 
 
 # -- disks: these tests show the stated limits -------------------------------------------------------------------------

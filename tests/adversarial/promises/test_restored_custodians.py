@@ -11,8 +11,15 @@ import pytest
 
 from keyquorum_core.backup.testimony import Testimony as Said
 from keyquorum_core.backup.testimony import sign_testimony
+from keyquorum_core.ceremony.plan import OrderedBy
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
+from tests.adversarial.promises.test_retired_epochs import Job, pass_time, served
+from tests.support import ceremonies
 from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.scenes import transitions
+from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.restoring import all_say, approve, back_up, wreck_and_restore
 
@@ -164,3 +171,122 @@ def test_it_signs_no_second_certificate_for_an_epoch_number_that_it_has_forgotte
         committee.close()
         committee.open_all()
         refused(Reason.EXISTS, again.propose_one, ME)
+
+
+# -- what a liar adds --------------------------------------------------------------------------------------------------
+
+
+def return_among_liars(committee, name, backup=b"", **lies):
+    """An honest restore. Each of ``lies`` makes a liar's view from the true one, and is named like that custodian."""
+    wreck_and_restore(committee, name, backup)
+    if committee.roster.cluster_id:
+        committee.ledger.enter(committee.roster_envelope)
+    for each in committee.ids:
+        committee.open(each, shown=False)
+    transitions.vouch(committee)
+    node = committee.nodes[name]
+    transitions.approve(node, "restore")
+    nonce, said = node.restoration.challenge()[0], []
+    for author in set(committee.ids) - {name}:
+        known = committee.nodes[author].restoration.known(name)
+        known = lies.get(author.replace("-", "_"), lambda true: true)(known)
+        testimony = Said(author, name, nonce.hex(), int(committee.clock()), False, known)
+        said.append(sign_testimony(testimony, committee.nodes[author].keystore.identity()))
+    proof = node.restoration.vouch(nonce, said)
+    for each in committee.nodes.values():
+        if transitions.asked(each, "lost-custodian"):
+            transitions.approve(each, "lost-custodian")
+    transitions.vouch(committee)
+    return proof
+
+
+def every_epoch(state, at=0):
+    def lie(known):
+        epochs = {where: dataclasses.replace(each, state=state, retired_at=at) for where, each in known.epochs.items()}
+        return dataclasses.replace(known, epochs=epochs)
+
+    return lie
+
+
+def rotate(committee, **how):
+    make = Make.rotate(committee, "key-1", **how)
+    for name in make.present:
+        ceremonies.approve(committee, name, make.envelope)
+    if committee.roster.cluster_id:
+        enter(committee, make.confirm().certificate)
+    else:
+        make.activate()
+
+
+@pytest.mark.parametrize("ledger", [False, True])
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_retirement_in_the_future_keeps_no_epoch_open_for_new_jobs(tmp_path, size, ledger):
+    with open_committee(tmp_path, size) as (committee, clock):
+        if ledger:
+            let_ledger_decide(committee)
+            transitions.enter_offers(committee, *committee.ids)
+            rotate(committee)
+        return_among_liars(committee, ME, no_1=every_epoch("retired", clock.now + 9999 * transitions.DAY))
+        if size == 3:
+            rotate(committee, kind=Kind.GENERATE)
+        else:
+            rotate(committee, present=committee.ids[1:])
+        pass_time(committee, 3600)
+        assert not served(committee, Job(committee, epoch=1 + ledger).request())
+
+
+@pytest.mark.parametrize("state", ["destroyed", "retired"])
+def test_a_liar_takes_no_epoch_of_the_ledger_from_a_restored_custodian(tmp_path, state):
+    """Otherwise that custodian would also repeat the lie to the next one, and no quorum would be left."""
+    with open_committee(tmp_path) as (committee, _):
+        let_ledger_decide(committee)
+        rotate(committee)
+        return_among_liars(committee, ME, no_1=every_epoch(state, 1))
+        return_among_liars(committee, "is-1")
+        for name in (ME, "is-1"):
+            committee.nodes[name].epochs.active("key-1", 2).require_active()
+
+
+@pytest.mark.parametrize("ledger", [False, True])
+def test_a_liar_has_no_epoch_erased_before_its_retention_is_over(tmp_path, ledger):
+    """The epoch is from before the upgrade, so both honest custodians take the liar's word that it is retired."""
+    with open_committee(tmp_path) as (committee, clock):
+        if ledger:
+            let_ledger_decide(committee)
+
+        def erasure():
+            return Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY)
+
+        return_among_liars(committee, ME, no_1=every_epoch("retired", 1))
+        return_among_liars(committee, "is-1")
+        for name in (ME, "is-1"):
+            refused(Reason.STATE, erasure().propose_one, name)
+        clock.now += 31 * transitions.DAY
+        rotate(committee, kind=Kind.GENERATE)
+        for name in (ME, "is-1"):
+            refused(Reason.STATE, erasure().propose_one, name)
+        clock.now += 31 * transitions.DAY
+        erasure().propose()
+
+
+def test_testimony_still_counts_for_an_epoch_whose_erasure_a_new_log_could_lack(tmp_path):
+    with open_committee(tmp_path) as (committee, _):
+        let_ledger_decide(committee)
+        rotate(committee)
+        transitions.continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
+        transitions.vouch(committee)
+        rotate(committee)
+        proof = return_among_liars(committee, ME, no_1=every_epoch("destroyed"))
+        assert set(proof.withhold) == {("key-1", 1), ("key-1", 2)}
+
+
+def test_a_restored_custodian_learns_an_erasure_and_a_rotation_from_the_ledger(tmp_path):
+    with open_committee(tmp_path) as (committee, _):
+        let_ledger_decide(committee)
+        rotate(committee)
+        rotate(committee)
+        backup = back_up(committee, ME)
+        rotate(committee)
+        enter(committee, merge(list(Destroy(committee, "key-1", 2).approve().propose().consents.values())))
+        return_among_liars(committee, ME, backup)
+        assert [row.state for row in committee.nodes[ME].keystore.epochs()] == ["retired", "destroyed", "retired"]
