@@ -366,8 +366,8 @@ def _records_after_epochs(keystore: Keystore) -> Iterator[Record]:
             "what": each.what,
         }
         # With a gift that fits into no record, one custodian could make every later backup fail.
-        sealed = each.sealed if len(each.sealed) <= _MAX_BLOB else b""
-        yield Record("accusation", about, join(each.statement, sealed))
+        gift = each.sealed if len(each.sealed) <= _MAX_BLOB else b""
+        yield Record("accusation", about, join(each.statement, gift))
     yield from _leases(keystore)
     yield from _quarantine(keystore)
     for ak, sealed in keystore.select("SELECT ak, sealed FROM tpm_states ORDER BY ak"):
