@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -21,10 +22,10 @@ from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owners import DataSetValue, Notice, Withdrawal, open_owners
-from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import REVOCATIONS
@@ -170,6 +171,9 @@ class ChangesService(rpc.ChangesServicer):
         if question.outlook and self._outlook is not None:
             return await self._outlook.ask(question, peer_of(context))
         answer = await self._changes.ask(question, quorum_only=request.quorum_only)
+        # A worker's host could learn the names of all owners.
+        if question.owner and peer_of(context).role == "worker":
+            await asyncio.to_thread(_hide_owners, answer)
         if question.owner and (team := peer_of(context).team) is not None:
             answer.team = team.to_bytes()
         if not request.contents:
@@ -193,10 +197,19 @@ def _question_of(peer: Peer, message: pb.Question) -> Question:
     # An owner could learn about the jobs and machines of others.
     if message.subject and peer.role != "operator":
         raise RefusedError(Reason.ROLE, "only operators may ask about subjects", expected="operator", actual=peer.role)
-    # A worker's host could learn the names of all owners.
-    if message.owner and peer.role == "worker":
-        raise RefusedError(Reason.ROLE, "workers may not ask about owners", actual=peer.role)
+    if message.owner and message.outlook and peer.role == "worker":  # this way has no :func:`_hide_owners`
+        raise RefusedError(Reason.ROLE, "workers may not ask about owners in an outlook", actual=peer.role)
     return read_question(message)
+
+
+def _hide_owners(answer: pb.StateResponse) -> None:
+    """Remove the statements that list owners, because they do not know the one in the question."""
+    for name, envelope in list(answer.statements.items()):
+        with suppress(KeyquorumError):
+            if not Statement.peek(envelope).owners:
+                continue
+        del answer.statements[name]
+        answer.problems[name] = "it does not know this owner"
 
 
 def _open_operators(content: bytes, roster: Roster) -> Bulletin:

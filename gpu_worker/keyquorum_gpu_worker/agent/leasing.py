@@ -15,6 +15,7 @@ from keyquorum_core.job.manifest import Manifest, job_id, open_manifest, peek_ma
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import LeaseTerms
+from keyquorum_gpu_worker.agent.standing import require_standing
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.coordinator.connection import Link
@@ -108,7 +109,7 @@ class Leasing:
             terms=self._rules.terms,
             parts=parts,
         )
-        await gather(
+        found = await gather(
             link,
             answers,
             service_id,
@@ -122,6 +123,9 @@ class Leasing:
             ),
             said=partial(self._say_why, answers),
         )
+        # A quorum of the epoch's rule need not have an honest member any more. Release 0.2 makes no statements.
+        if roster.cluster_id and not roster.quorum_of().is_qualified(found.used):
+            await require_standing(link, roster, manifest, self.binding.subject)
         seconds = min(answers.lease().seconds, manifest.service.lease_seconds)
         return parts, QuorumLease(asked_at, LeaseTerms(seconds, min(seconds, answers.lease().reattest_seconds)))
 
