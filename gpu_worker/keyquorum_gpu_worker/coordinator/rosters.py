@@ -1,21 +1,25 @@
 """The roster that the worker uses: the one on disk, or a newer one that the coordinator sent.
 
 The coordinator is not trusted. A roster counts only if the operators in ``operators.json`` signed it, as for the file
-on disk. So the worker follows changes of the committee by itself, and new operators must be accepted by hand. Only a
-worker that joined with a link follows them, too: the board has the signatures of their predecessors.
+on disk, and if these are enough operators of the roster in use. So the worker follows changes of the committee by
+itself, and new operators must be accepted by hand. Only a worker that joined with a link follows them, too: the board
+has the signatures of their predecessors.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.roster import (
     MAX_ROSTER,
     Roster,
     open_roster,
+    open_signed_roster,
     parse_operators,
     peek_roster,
     require_in_date,
@@ -83,8 +87,14 @@ class RosterInUse:
         """Use a newer roster from the coordinator, and save it. One that cannot be used is logged and ignored."""
         log = logger().bind(worker=self._config.name)
         self._ask_board()
+        with suppress(KeyquorumError):  # the board or the admin may have installed new operators with their roster
+            if (installed := load_roster(self._config, self._clock)).version > self.current.version:
+                self._use(installed, on_disk=True)
         try:
-            self._offered, self._offered_at = peek_roster(envelope).version, self._clock()
+            offered = peek_roster(envelope)
+            if offered.digest == self.current.digest:
+                return
+            self._offered, self._offered_at = offered.version, self._clock()
             operators, threshold = parse_operators(read_bytes(self._config.operators, "operators file"))
             found = open_roster(
                 envelope,
@@ -94,6 +104,8 @@ class RosterInUse:
                 minimum_version=self.current.version + 1,
                 cluster=self._config.cluster,
             )
+            # The pinned operators can include removed ones, or have a threshold that was raised since.
+            self._require_present([operators[name] for name in open_signed_roster(envelope, operators, threshold)[1]])
             # A pilot cluster can have the same name and operators.
             if self.current.cluster_id and found.cluster_id != self.current.cluster_id:
                 raise RefusedError(
@@ -113,6 +125,17 @@ class RosterInUse:
         else:
             self._use(found, on_disk=True)
         log.info("following the cluster's new roster", version=found.version)
+
+    def _require_present(self, signers: Sequence[PublicIdentity]) -> None:
+        present = [each.name for each in self.current.operators if each.identity in signers]
+        if len(present) < self.current.operator_threshold:
+            raise RefusedError(
+                Reason.SIGNATURE_MISSING,
+                "too few operators of the roster in use signed the new roster",
+                expected=self.current.operator_threshold,
+                actual=", ".join(present) or "none of them",
+                next_step="If the operators have changed, save their roster and operators.json in the worker's folder.",
+            )
 
     def _ask_board(self) -> None:
         roster = self._config.roster

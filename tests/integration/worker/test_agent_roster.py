@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
@@ -105,3 +105,35 @@ async def test_a_worker_that_cannot_save_a_roster_stops_only_at_the_end_of_the_o
     now = second.expires_at
     with pytest.raises(RefusedError, match="the roster has expired"):
         rosters.refresh()
+
+
+@pytest.mark.parametrize("change", ["removed", "higher threshold"])
+async def test_operators_who_may_no_longer_sign_cannot_give_a_worker_a_roster(tmp_path, change):
+    cluster, other = FakeCluster(), Identity.generate()
+    config, root = load_config(cluster.worker_dir(tmp_path)), cluster.operator
+    first = dataclasses.replace(cluster.roster, operators=(Operator("other", other.public), *cluster.roster.operators))
+    config.operators.write_bytes(operators_file(first.operator_identities(), 1))
+    config.roster.write_bytes(sign_roster(first, [root]))
+    rosters = RosterInUse(config)
+    changed = {"operators": cluster.roster.operators} if change == "removed" else {"operator_threshold": 2}
+    second = dataclasses.replace(first, version=2, previous=first.digest, **changed)
+    signers = [root] if change == "removed" else [root, other]
+    rosters.follow(sign_roster(second, signers))
+    assert rosters.current == second
+    for each in (rosters, RosterInUse(config)):  # also after a restart
+        each.follow(sign_roster(dataclasses.replace(first, version=3, previous=second.digest), [other]))
+        assert each.current == second
+    rosters.follow(sign_roster(dataclasses.replace(second, version=9), signers))
+    assert rosters.current.version == 9
+
+
+async def test_a_running_agent_follows_new_operators_that_its_admin_or_the_board_has_installed(tmp_path):
+    cluster, new = FakeCluster(), Identity.generate()
+    config = load_config(cluster.worker_dir(tmp_path))
+    rosters, first = RosterInUse(config), cluster.roster
+    second = dataclasses.replace(first, version=2, previous=first.digest, operators=(Operator("new", new.public),))
+    config.operators.write_bytes(operators_file(second.operator_identities(), 1))
+    config.roster.write_bytes(sign_roster(second, [new]))
+    for each in (second, dataclasses.replace(second, version=3, previous=second.digest)):
+        rosters.follow(sign_roster(each, [new]))
+        assert rosters.current == each
