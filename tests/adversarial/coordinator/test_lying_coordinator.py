@@ -7,6 +7,7 @@ key this way. These tests also show that it can withhold messages, but cannot ma
 from __future__ import annotations
 
 import hashlib
+import io
 import secrets
 import time
 from collections.abc import AsyncIterator, Iterable
@@ -23,6 +24,7 @@ from keyquorum_core.crypto.signing import Identity, open_multi, sign_many
 from keyquorum_core.derivation import context, contributions, purpose_key
 from keyquorum_core.derivation import root as combine_root
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.artifact import binding, decrypt_stream
 from keyquorum_core.job.manifest import subject
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.witness_keys import witness_name
@@ -106,6 +108,31 @@ class PlantsAKey(FakeCoordinator):
 
 async def test_g1_a_coordinator_cannot_plant_a_key_of_its_own(world: World, tmp_path: Path) -> None:
     assert await reason_of_submitting_to(PlantsAKey(world), tmp_path) is Reason.SIGNATURE
+
+
+class BreaksAnswerKeys(FakeCoordinator):
+    """Gets each window's private Ed25519 key in time, as a fast quantum computer would. It uses no other secret."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world, run=lambda files: (0, {}, b""))
+        self.planted = {index: secrets.token_bytes(32) for index in range(world.quorum.seed_count)}
+
+    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+        for honest in self.world.custodians.values():
+            twin, now = replace(honest, seeds={index: self.planted[index] for index in honest.seeds}), self.clock()
+            yield share(twin.answer(job.manifest_envelope, leaf, recipient, now), honest.window_statement(now))
+
+
+async def test_the_limit_of_g4_who_breaks_ed25519_within_a_window_plants_a_key(world: World, tmp_path: Path) -> None:
+    """docs/reference/limits.md states this. Remove it there when this test fails."""
+    coordinator = BreaksAnswerKeys(world)
+    async with deceived(coordinator, tmp_path) as client:
+        job_id = await submit(client, tmp_path)
+    job, plain = coordinator.jobs[job_id], io.BytesIO()
+    bound = context(job.manifest.key_id, job.manifest.epoch, "job", subject(job.payload))
+    key = purpose_key(combine_root(contributions(coordinator.planted, bound), bound), bound, "bundle")
+    decrypt_stream(key, io.BytesIO(job.artifacts["bundle"]), plain, binding(job_id, "bundle"))
+    assert b"print('hello')" in plain.getvalue()
 
 
 def stranger(name: str) -> FakeCustodian:
