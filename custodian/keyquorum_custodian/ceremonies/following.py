@@ -15,7 +15,7 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
+from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_core.legacy import epoch_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonySeat
@@ -62,6 +62,7 @@ class Following:
             self._restricted = change.index + 1
         if followed >= changes.decided_size:
             return
+        has_released = False
         for kind, change in changes.valid((KEY, EPOCH, waiting.KIND), followed):
             # A fork must have no lasting effect.
             if change.index >= changes.decided_size:
@@ -72,6 +73,9 @@ class Following:
                 self._activate(change.content)
             else:
                 self._release(change)
+                has_released = True
+        if has_released:
+            self._keep_undecided()
         changes.follow_keys(changes.decided_size)
         self._entered_after = {leaf: time for leaf, time in self._entered_after.items() if leaf >= changes.decided_size}
 
@@ -116,6 +120,14 @@ class Following:
         elif not (value := Notice.read(change)).notice.waits:
             # Registrations too: if many leaves are read at once, an earlier release has been applied after them.
             self._store(entered, value)
+
+    def _keep_undecided(self) -> None:
+        """Store the undecided dates again, because an earlier notice may just have taken their place."""
+        changes = self._seat.changes
+        for _, entered in changes.valid((EPOCH,), changes.decided_size):
+            change = peek_bulletin(entered.content)
+            if change.kind != ERASURE and (value := Notice.read(change)).notice.change == POSTPONE:
+                self._store(entered, value, decided=False)
 
     def _end_waiting(self, waited: InForce) -> None:
         """Store a notice if its waiting period ends with this change."""

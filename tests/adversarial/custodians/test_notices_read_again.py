@@ -162,6 +162,25 @@ def test_a_postponement_that_was_only_read_stops_an_erasure_in_a_new_log(committ
     assert {epochs(committee, name)[0] for name in committee.ids} == {(1, "retired")}
 
 
+@pytest.mark.parametrize(("release", "keep"), [(POSTPONE, POSTPONE), (DEREGISTER, REGISTER)])
+def test_a_release_that_is_decided_late_does_not_undo_a_later_notice_that_was_only_read(committee, release, keep):
+    log, owner, witness = committee.ledger, committee.owner.identity, committee.nodes["ch-1"].witness
+
+    def read(change, until=0):
+        committee.clock.now += 1
+        files = () if change == POSTPONE else FILE
+        said = DataNotice("demo", "key-1", 1, "alice", committee.clock.now * 1000, change, files, until)
+        value = Notice(owner="alice", identity=owner.public, notice=said)
+        only_read(committee, owners_change(committee, owner, value, replaces=""))
+
+    read(release)
+    of_the_release = log.cosigned()
+    read(keep, committee.clock.now + 100 * DAY if keep == POSTPONE else 0)
+    witness.update(log.update(witness.size, cosigned=of_the_release))
+    assert committee.nodes["ch-1"].changes.decided_size == log.size - 1
+    assert keeping(committee) == set(committee.ids)
+
+
 def test_a_date_is_not_shortened_before_that_is_decided(committee):
     until = committee.clock.now + 100 * DAY
     tell(committee, POSTPONE, (), until=until)
