@@ -72,4 +72,7 @@ class Approvers:
         kept = self.changes.kept(approval.topic.tag, self.changes.decided_size)
         if any(each.means != APPROVED for each in kept):  # check
             return None
+        # It could also leave out the approval that has made this withheld one void.
+        if self.changes.kept(approved(identity, scope).tag, self.changes.decided_size):  # check
+            return None
         return approval

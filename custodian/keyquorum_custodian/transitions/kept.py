@@ -201,7 +201,8 @@ class Kept:
         if (index := log.index_of(kept.digest)) is not None and index <= change.index:
             return True
         # Another change can set the same mark. A transfer that is complete could never be repeated.
-        if change.means == kept.means and name_of(kept.content).topic.tag != tag:
+        # But every approval sets the same mark, also a withheld one that the kept one has made void.
+        if change.means == kept.means and name_of(kept.content).topic.tag != tag and _kind(kept) != Approval.KIND:
             return True
         # The coordinator could enter an older change that it has held back.
         return self._is_new(log, change, kept, since)

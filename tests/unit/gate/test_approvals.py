@@ -59,9 +59,10 @@ class Scene(DataScene):
     def decision(self, name, scope, signer=None, **members):
         signer = self.people[signer or name]
         members = {"request": scope, "reason": "audit", "not_after": gate.START + 50} | members
-        return owners_change(
-            self.committee, signer, Approval(owner=name, identity=signer.public, scope=scope, **members)
-        )
+        value = Approval(owner=name, identity=signer.public, scope=scope, **members)
+        # As a client does, it builds on the log's own change, and not on a kept one.
+        before = self.committee.nodes["ch-1"].changes.without_kept().newest(value.follows)
+        return owners_change(self.committee, signer, value, replaces=before.digest if before else "")
 
     def approve(self, names, scope, **members):
         enter(self.committee, *(self.decision(each, scope, **members) for each in names.split()))
@@ -195,6 +196,24 @@ def test_an_approval_stays_replaced_if_both_enter_a_new_log_in_the_other_order(t
         committee.clock.now += 5
         continue_with(committee, changes)
         enter(committee, second, first)
+        scene.node = committee.nodes["ch-1"]
+        scene.use(compiled())
+        scene.lacks(job)
+        committee.clock.now += 5
+        scene.approve("carol", scope)
+        scene.releases(job)
+
+
+def test_a_withheld_approval_stays_void_if_a_continuation_leaves_out_the_next_one(tmp_path):
+    scene = Scene(tmp_path)
+    with closing(scene.committee) as committee:
+        job, scope = scene.new_job()
+        scene.approve("bob", scope)
+        changes, withheld = list(committee.ledger.contents), scene.decision("carol", scope)
+        enter(committee, scene.decision("carol", scope, request="22" * 32, not_after=gate.START + 5))
+        committee.clock.now += 5
+        continue_with(committee, changes)
+        enter(committee, withheld)
         scene.node = committee.nodes["ch-1"]
         scene.use(compiled())
         scene.lacks(job)
