@@ -114,10 +114,11 @@ def test_a_huge_statement_does_not_make_the_answer_too_large_to_send(scene):
     assert (size < 1000, problems) == (True, ["liar"])
 
 
-def test_a_worker_cannot_ask_about_owners(scene, monkeypatch):
+def test_a_worker_cannot_ask_about_owners_in_an_outlook(scene, monkeypatch):
+    """Only the answers to other questions lose their lists of owners: see promises/test_real_epochs.py."""
     monkeypatch.setattr(api, "peer_of", lambda _: SimpleNamespace(role="worker", name="gpu-1", delegation=None))
     service = api.ChangesService(scene.changes, scene.fanout, scene.database, scene.clock, AsyncMock())
-    request = pb.StateRequest(question=question_message(Question("ab" * 16, owner="hospital")))
+    request = pb.StateRequest(question=question_message(Question("ab" * 16, owner="hospital", outlook=True)))
     with pytest.raises(api.RefusedError, match="workers may not ask"):
         asyncio.run(service.State(request, None))
 
