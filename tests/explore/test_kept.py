@@ -67,9 +67,9 @@ DEFENCES = {
         "revoke bob, continue, revoke alice, lift alice",
     ),
     "statements name what is held back": ("ciphers", FALSE, Kept._in_force, "if each is not None", "if False", ONCE),
-    "each refusal counts": (
-        "approvals", HIDDEN, Approvers._in_force, "(approval.topic))", "(approval.topic)[-1:])",
-        "approve, continue, refuse",
+    # After a lost approval, its kept mark refuses too. So only a log that has lost none shows this defence.
+    "the log's own refusal counts": (
+        "approvals", FALSE, Approvers._in_force, "(approval.topic))", "(approval.topic)[1:])", "continue, refuse"
     ),
     "each digest of a data set counts": (
         "unlisted_grants", HIDDEN, Rights.require_grant, "restricting(topic)", "restricting(topic)[-1:]",
