@@ -15,6 +15,7 @@ import pytest
 
 from keyquorum.cluster.ledger.own_witness import create_witness, open_witness, parse_log_keys
 from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.ledger.witnessing import round as rounds
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_core.leaves.types import Alarm, parse_leaf
 from keyquorum_core.ledger.log_trust import LogTrust
@@ -389,7 +390,7 @@ async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path, mon
         await alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
         await running.server.witnesses._ready.wait()
         # A later round of cosigning could bring the checkpoint before the request does.
-        monkeypatch.setattr(running.server.witnesses, "_round", AsyncMock(return_value=True))
+        monkeypatch.setattr(running.server.witnesses, "_round_for_proofs", AsyncMock(return_value=True))
         events = await alice.open(job)
         assert outcomes(events) == dict.fromkeys(committee.custodians, "share")
         first, hedged = committee.custodians["jp-1"].requests
@@ -399,6 +400,46 @@ async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path, mon
     finally:
         await running.stop()
         await committee.stop()
+
+
+async def test_a_slow_custodian_delays_no_proof_and_its_cosignature_still_counts(scene, monkeypatch):
+    async def cosigners(size):
+        await scene.witnesses.cosigned(size)
+        signed = scene.sequencer.witnessed
+        if signed is None or signed.checkpoint.size < size:
+            return set()
+        return set(trust(scene.committee).look(signed, now=int(time.time())).current)
+
+    async def until_cosigned(leaf, names):
+        entry = await scene.sequencer.append(leaf, leaf)
+
+        async def by_these():
+            return await cosigners(entry.index + 1) == names
+
+        await until(by_these)
+
+    await scene.release()
+    await until_cosigned(b"first", set(ALL))
+    answered, late = rounds.Round.answered, []
+
+    def hold(asked, custodian, *answer):
+        if custodian == "no-1":
+            late.append((asked, custodian, *answer))
+        else:
+            answered(asked, custodian, *answer)
+
+    monkeypatch.setattr(rounds, "_ROUND_SECONDS", 600)
+    monkeypatch.setattr(rounds.Round, "answered", hold)
+    await until_cosigned(b"second", {"ch-1", "is-1"})
+    await until_cosigned(b"third", {"ch-1", "is-1"})
+
+    monkeypatch.setattr(scene.witnesses, "_round_for_proofs", AsyncMock(return_value=True))
+    monkeypatch.setattr(rounds.Round, "answered", answered)
+    for each in reversed(late):
+        answered(*each)
+    await until_cosigned(b"third", set(ALL))
+    newest = scene.witnesses._cosignatures.newest
+    assert {each.signed.checkpoint for each in newest.values()} == {scene.sequencer.witnessed.checkpoint}
 
 
 async def test_the_same_request_over_two_streams_is_answered_over_both(tmp_path: Path) -> None:

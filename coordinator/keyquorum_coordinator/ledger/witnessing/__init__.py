@@ -1,6 +1,7 @@
 """Shows the log to custodians and independent witnesses, and collects their cosignatures.
 
 - ``cosigning``: shows custodians the log, and asks them to cosign it
+- ``round``: the answers to one checkpoint
 - ``spares``: holds release requests for the custodians outside the fastest quorum
 - ``cosignatures``: the newest cosignature of each custodian and witness
 - ``copies``: passes copies of new leaves on to custodians

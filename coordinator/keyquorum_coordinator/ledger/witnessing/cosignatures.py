@@ -81,7 +81,8 @@ class Cosignatures:
     def take(self, name: str, time: int, checkpoint: SignedCheckpoint, lines: Iterable[NoteSignature]) -> None:
         """Add a cosignature. ``lines`` must be verified, and include all lines of this custodian or witness."""
         before = self._newest.get(name)
-        if before is None or time >= before.time:
+        # A round that has waited for a slow custodian can end after a later one of the same second.
+        if before is None or (time, checkpoint.checkpoint.size) >= (before.time, before.signed.checkpoint.size):
             self._newest[name] = Cosigned(name, time, bare(checkpoint).with_signatures(*lines))
 
     async def keep(self) -> None:

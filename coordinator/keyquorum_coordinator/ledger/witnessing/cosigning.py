@@ -24,7 +24,7 @@ import math
 import secrets
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from keyquorum_coordinator.custodians.connection import Link
@@ -33,6 +33,7 @@ from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures, Cosigned, merged
+from keyquorum_coordinator.ledger.witnessing.round import Round
 from keyquorum_coordinator.ledger.witnessing.spares import Held, Spares
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, failure
 from keyquorum_core.leaves.types import Alarm, custodian_seat
@@ -43,13 +44,12 @@ from keyquorum_core.operators.roster import MAX_COSIGNERS
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import Question
-from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Witnesses"]
 
 _REMEMBERED = 256
-_ROUND_SECONDS = 5.0
+_SLOW_SECONDS = 0.2  # after this time, a proof no longer waits for more than a quorum
 _RETRY_SECONDS = 0.5
 _LATE_SECONDS = 2.0
 _START_SECONDS = 5.0
@@ -104,63 +104,6 @@ class _Update:
     has_leaves: bool = False
 
 
-class _Round:
-    """One request to all custodians to cosign, and their answers."""
-
-    def __init__(self, expected: Iterable[str], elsewhere: Callable[[str, int], None]) -> None:
-        self._elsewhere = elsewhere
-        self.lines: dict[str, bytes] = {}
-        self.statements: dict[str, bytes] = {}
-        self.refusals: dict[str, KeyquorumError] = {}
-        self._outstanding = set(expected)
-        self.done = asyncio.Event()
-        self._answered = asyncio.Event()
-        if not self._outstanding:
-            self.done.set()
-
-    def answered(self, custodian: str, answer: pb.ReleaseAnswer, window_statement: bytes) -> None:
-        if answer.HasField("refusal"):
-            self.failed(custodian, from_status(answer.refusal))
-            return
-        self.lines[custodian] = answer.cosignatures
-        if answer.statement:
-            self.statements[custodian] = answer.statement
-        self._end(custodian)
-
-    def failed(self, custodian: str, error: KeyquorumError) -> None:
-        self.refusals[custodian] = error
-        self._end(custodian)
-
-    def again(self, custodian: str, ledger_size: int) -> None:
-        """Note the custodian's size of the ledger. The next round begins there."""
-        self._elsewhere(custodian, ledger_size)
-
-    @property
-    def conflicted(self) -> bool:
-        """Whether another coordinator or a drill had shown a custodian more. The next proof begins there."""
-        return any(error.reason is Reason.LEDGER_CONFLICT for error in self.refusals.values())
-
-    async def wait(self) -> None:
-        """Wait for all answers, but at most 5 s. Those so far may be enough."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_ROUND_SECONDS):
-                await self.done.wait()
-
-    async def wait_for(self, enough: Callable[[Iterable[str]], bool]) -> None:
-        """As :meth:`wait`, but only until the custodians that have answered are ``enough``."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_ROUND_SECONDS):
-                while self._outstanding and not enough(self.lines):
-                    self._answered.clear()
-                    await self._answered.wait()
-
-    def _end(self, custodian: str) -> None:
-        self._answered.set()
-        self._outstanding.discard(custodian)
-        if not self._outstanding:
-            self.done.set()
-
-
 class Witnesses:
     """Asks custodians for cosignatures, and sends release requests with the ledger's updates.
 
@@ -198,6 +141,7 @@ class Witnesses:
         self._alarms: set[tuple[str, str]] = set()
         self._prefix = secrets.token_hex(8)
         self._rounds = 0
+        self._awaited_proofs = 0
         self._kept_back: SignedCheckpoint | None = None  # from a hurried round; releases do not bring it either
         self._cosigning = 0  # the size of the checkpoint in the round that is under way
         self._cosigned_last: set[str] = set()
@@ -496,12 +440,16 @@ class Witnesses:
 
     async def cosigned(self, size: int) -> None:
         """Wait a moment for a cosigned checkpoint with at least ``size`` leaves."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_WAIT_SECONDS):
-                while (vouched := self._sequencer.witnessed) is None or vouched.checkpoint.size < size:
-                    if self._cosigning < size:
-                        self.hurry()
-                    await self._cosigned.wait()
+        self._awaited_proofs += 1
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_WAIT_SECONDS):
+                    while (vouched := self._sequencer.witnessed) is None or vouched.checkpoint.size < size:
+                        if self._cosigning < size:
+                            self.hurry()
+                        await self._cosigned.wait()
+        finally:
+            self._awaited_proofs -= 1
 
     async def show(self, question: Question | None = None) -> dict[str, bytes]:
         """Send the newest leaves to the connected custodians, and wait for their answers.
@@ -517,9 +465,9 @@ class Witnesses:
 
     async def decide(self, question: Question | None = None) -> dict[str, bytes]:
         """Have the newest leaves cosigned now, and then :meth:`show` the cosignatures."""
-        done = await self._round(tell=False)
+        done = await self._round()
         if self._conflicted:
-            done = await self._round(tell=False)
+            done = await self._round()
         if not done:
             return {}
         # All custodians together decide without the witnesses, which limit how often they may be asked.
@@ -554,7 +502,7 @@ class Witnesses:
         await self._look_at(asked.refusals)
         if not enough(asked.lines):
             return False
-        await self._sequencer.add_cosignatures(target, [line for name in self._chosen(lines) for line in lines[name]])
+        await self._publish(target, lines)
         for place in self._places.values():
             place.heard.clear()
         await self._tell(cosign=False, always=True)
@@ -574,10 +522,10 @@ class Witnesses:
         """Have the log cosigned regularly, and pass copies of leaves and held requests on. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.copies.run())
-            tasks.create_task(self._cosign())
+            tasks.create_task(self._cosign(tasks))
             tasks.create_task(self._ask_spares())
 
-    async def _cosign(self) -> None:
+    async def _cosign(self, tasks: asyncio.TaskGroup) -> None:
         self._started = time.monotonic()
         await self._quorum_connected()
         sooner, told = _LATE_SECONDS, -_TELL_SECONDS
@@ -589,14 +537,10 @@ class Witnesses:
             self._new.clear()
             self._hurried.clear()
             done, self._cosigning = False, self._sequencer.latest.checkpoint.size
-            try:
-                done = await self._round(tell=tell)
+            with _errors_logged():
+                done = await self._round_for_proofs(tasks, tell=tell)
                 self._kept_back = self._sequencer.witnessed if done and not tell else None
                 await self._cosignatures.keep()
-            except KeyquorumError as error:
-                _log.error("ledger.not_cosigned", reason=str(error.reason), message=error.message)
-            except Exception as error:  # try again: without cosignatures, custodians stop releasing
-                _log.error("ledger.internal_error", **failure(error))
             self._cosigning = 0
             if not done:
                 await asyncio.sleep(_RETRY_SECONDS)
@@ -645,9 +589,35 @@ class Witnesses:
             for task in waiting:
                 task.cancel()
 
-    async def _round(self, *, tell: bool = True) -> bool:
+    async def _round(self) -> bool:
         """Ask all custodians to cosign the newest checkpoint. Returns whether a quorum did."""
         target, asked = await self._tell(cosign=True)
+        return await self._collect(target, asked, tell=False)
+
+    async def _round_for_proofs(self, tasks: asyncio.TaskGroup, *, tell: bool) -> bool:
+        """As :meth:`_round`, but a slow custodian delays no proof. One of ``tasks`` still takes its cosignature,
+        because a decision may need it."""
+        target, asked = await self._tell(cosign=True)
+
+        async def collect() -> bool:
+            with _errors_logged():
+                return await self._collect(target, asked, tell=tell)
+            return False
+
+        whole = tasks.create_task(collect())
+        while True:
+            await asyncio.wait([whole], timeout=_SLOW_SECONDS)
+            if whole.done():
+                return whole.result()
+            if self._awaited_proofs and not asked.done.is_set():
+                lines = self._verified(target, asked.lines)
+                if self._fanout.quorum.is_qualified(lines):
+                    self._cosigned_last = set(lines)
+                    await self._publish(target, lines)
+                    return True
+
+    async def _collect(self, target: SignedCheckpoint, asked: Round, *, tell: bool) -> bool:
+        """Wait for all answers, and publish them if they are a quorum's. With ``tell``, the custodians get them too."""
         await asked.wait()
         await self._look_at(asked.refusals)
         lines = self._verified(target, asked.lines)
@@ -657,16 +627,20 @@ class Witnesses:
             refusals = {name: f"{error.reason}: {error.message}" for name, error in asked.refusals.items()}
             _log.warning("ledger.no_quorum", size=target.checkpoint.size, cosigned=sorted(lines), refused=refusals)
             return False
-        await self._sequencer.add_cosignatures(target, [line for name in self._chosen(lines) for line in lines[name]])
-        waiting, self._cosigned = self._cosigned, asyncio.Event()
-        waiting.set()
+        await self._publish(target, lines)
         if tell:
             await self._tell(cosign=False)
         return True
 
+    async def _publish(self, target: SignedCheckpoint, lines: Mapping[str, Sequence[NoteSignature]]) -> None:
+        """Store a quorum's verified cosignatures, and wake the callers that wait for a proof."""
+        await self._sequencer.add_cosignatures(target, [line for name in self._chosen(lines) for line in lines[name]])
+        waiting, self._cosigned = self._cosigned, asyncio.Event()
+        waiting.set()
+
     async def _tell(
         self, *, cosign: bool, always: bool = False, question: Question | None = None
-    ) -> tuple[SignedCheckpoint, _Round]:
+    ) -> tuple[SignedCheckpoint, Round]:
         """Send the newest checkpoint to all connected custodians, with a request to cosign it or with the
         cosignatures."""
         async with self._order:
@@ -674,7 +648,7 @@ class Witnesses:
             await self._send_held(links)
             ahead = max((link.ledger_size for link in links), default=0)
             target = bare(await self._sequencer.reach(ahead))
-            asked = _Round((link.id for link in links), self._is_at)
+            asked = Round((link.id for link in links), self._is_at)
             # Joined messages are merged.
             more = (
                 b""
@@ -694,9 +668,9 @@ class Witnesses:
             for link in self._fanout.links.values():
                 if link.connected and link.restored and link.ledger_size < accepted.checkpoint.size:
                     self._is_at(link.id, link.ledger_size)
-                    self._send(link, await self._update(link, accepted, cosign=True), _Round([link.id], self._is_at))
+                    self._send(link, await self._update(link, accepted, cosign=True), Round([link.id], self._is_at))
 
-    def _send(self, link: Link, update: _Update, asked: _Round) -> None:
+    def _send(self, link: Link, update: _Update, asked: Round) -> None:
         self._sent(link, update)
         self._rounds += 1
         request_id = f"{self._prefix}-w{self._rounds}"
@@ -753,6 +727,17 @@ class Witnesses:
             leaf = _alarm_leaf(custodian, error, int(self._clock()))
             if leaf:
                 await self._sequencer.append(leaf, b"alarm:" + hashlib.sha256(leaf).digest())
+
+
+@contextlib.contextmanager
+def _errors_logged() -> Iterator[None]:
+    """Cosigning must go on after any error: without cosignatures, custodians stop releasing."""
+    try:
+        yield
+    except KeyquorumError as error:
+        _log.error("ledger.not_cosigned", reason=str(error.reason), message=error.message)
+    except Exception as error:
+        _log.error("ledger.internal_error", **failure(error))
 
 
 def _alarm_leaf(custodian: str, error: KeyquorumError, now: int) -> bytes:
