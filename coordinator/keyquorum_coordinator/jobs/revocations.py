@@ -33,7 +33,7 @@ from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.teams import Teams
 from keyquorum_coordinator.legacy.revocation_relay import RevocationRelay
 from keyquorum_coordinator.storage.database import BulletinRow, Database, OutboxRow, ReleaseRow
-from keyquorum_coordinator.storage.plain import look_up
+from keyquorum_coordinator.storage.plain import look_up, within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import Claimed
@@ -223,8 +223,8 @@ class Withdrawals:
 
     def _present_now(self) -> _Search:
         kept = self._kept
-        stored = look_up(self._database.engine, "SELECT digest FROM bulletins WHERE kind = ?", REVOCATIONS.name)
-        if kept.revocations.digest == (stored[0][0] if stored else ""):
+        stored = look_up(self._database.engine, _VERSION, REVOCATIONS.name)
+        if kept.revocations.digest == (stored[0][1] if stored else ""):
             return kept
         return self._database.run_read(self._present)
 
@@ -317,13 +317,14 @@ class Withdrawals:
         self._entered = present.digest
 
 
-_VERSION: Final = select(BulletinRow.version, BulletinRow.digest).where(BulletinRow.kind == REVOCATIONS.name)
+_VERSION: Final = "SELECT version, digest FROM bulletins WHERE kind = ?"
 
 
 def _version(session: Session) -> tuple[int, str] | None:
     """Version and digest of the document in force. The document itself can be megabytes long."""
-    row = session.execute(_VERSION).one_or_none()
-    return None if row is None else (row.version, row.digest)
+    session.flush()  # this transaction may have replaced it
+    found = within(session).execute(_VERSION, (REVOCATIONS.name,)).fetchall()
+    return (found[0][0], found[0][1]) if found else None
 
 
 def _envelope(session: Session) -> bytes:

@@ -13,7 +13,7 @@ import time
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 
-from sqlalchemy import bindparam, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.admission import facts_of
@@ -24,6 +24,7 @@ from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database, TelemetryRow
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rows import add_row, copies
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -37,12 +38,7 @@ __all__ = ["StoredBatch", "TelemetryStore"]
 MAX_JOB_BYTES = 64 << 20
 """Limit for the encrypted records of one job, from all its workers together."""
 _READ = 32
-_NEWEST = (
-    select(TelemetryRow)
-    .filter_by(job_id=bindparam("job"), worker_sha256=bindparam("worker"))
-    .order_by(TelemetryRow.sequence.desc())
-    .limit(1)
-)
+_NEWEST = "job_id = ? AND worker_sha256 = ? ORDER BY sequence DESC LIMIT 1"
 _KEPT = "SELECT SUM(size) FROM telemetry WHERE job_id = ?"
 
 
@@ -167,7 +163,7 @@ def _store(
     session: Session, peer: str, batch: Batch, statement: bytes, content: bytes, evidence: bytes, now: int
 ) -> None:
     digest = hashlib.sha256(statement).hexdigest()
-    newest = session.scalars(_NEWEST, {"job": batch.job_id, "worker": batch.worker}).first()
+    newest = next(iter(copies(within(session), TelemetryRow, _NEWEST, batch.job_id, batch.worker)), None)
     if newest is not None and batch.sequence <= newest.sequence:
         numbered = {"job_id": batch.job_id, "worker_sha256": batch.worker, "sequence": batch.sequence}
         same = session.scalar(select(TelemetryRow.statement).filter_by(**numbered))
@@ -202,19 +198,19 @@ def _store(
         development=claims_development(EvidenceDocument.parse(evidence)),
         time=now,
     )
-    session.add(
-        TelemetryRow(
-            job_id=batch.job_id,
-            worker_sha256=batch.worker,
-            sequence=batch.sequence,
-            peer=peer,
-            statement=statement,
-            content=content,
-            size=len(content),
-            leaf=leaf.to_bytes(),
-            last=batch.last,
-            evidence=evidence if batch.sequence == 0 else None,
-        )
+    add_row(
+        within(session),
+        TelemetryRow,
+        job_id=batch.job_id,
+        worker_sha256=batch.worker,
+        sequence=batch.sequence,
+        peer=peer,
+        statement=statement,
+        content=content,
+        size=len(content),
+        leaf=leaf.to_bytes(),
+        last=batch.last,
+        evidence=evidence if batch.sequence == 0 else None,
     )
     enter(session, leaf, batch.job_id, batch.worker, str(batch.sequence))
 

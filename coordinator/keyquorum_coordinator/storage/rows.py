@@ -1,17 +1,18 @@
-"""Reads rows with statements that are built only once. To build a short statement takes longer than to run it."""
+"""Reads and adds rows with statements that are built once. To build a short one takes longer than to run it."""
 
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, TypeVar
+from types import SimpleNamespace
+from typing import Any, TypeVar, cast
 
 from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session, class_mapper
 
 from keyquorum_coordinator.storage.database import Base
-from keyquorum_coordinator.storage.plain import Statements
+from keyquorum_coordinator.storage.plain import Statements, marks
 
-__all__ = ["by_key", "copies"]
+__all__ = ["add_row", "by_key", "copies"]
 
 R = TypeVar("R", bound=Base)
 
@@ -26,10 +27,21 @@ def by_key(session: Session, table: type[R], *key: object) -> R | None:
 
 
 def copies(database: Statements, table: type[R], condition: str, *values: object) -> list[R]:
-    """The rows for which the SQL text ``condition`` holds. They belong to no session, so changes are not stored."""
+    """The rows for which the SQL text ``condition`` holds. They have only the columns; changes are not stored."""
     names, start = _columns(table)
     rows = database.execute(f"{start} WHERE {condition}", values).fetchall()
-    return [table(**dict(zip(names, row, strict=True))) for row in rows]
+    return [cast(R, SimpleNamespace(**dict(zip(names, row, strict=True)))) for row in rows]
+
+
+def add_row(database: Statements, table: type[Base], **columns: object) -> None:
+    """Insert a row at once. The database must already have the rows that it refers to."""
+    database.execute(_insertion(table, tuple(columns)), tuple(columns.values()))
+
+
+@cache
+def _insertion(table: type[Base], names: tuple[str, ...]) -> str:
+    quoted = ", ".join(f'"{table.__table__.columns[name].name}"' for name in names)
+    return f"INSERT INTO {table.__tablename__} ({quoted}) VALUES ({marks(len(names))})"  # noqa: S608 - from the schema
 
 
 @cache

@@ -13,7 +13,7 @@ from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.storage.database import ArtifactRow, JobRow
 from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.rows import by_key
+from keyquorum_coordinator.storage.rows import copies
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -145,10 +145,9 @@ def result_leaf(session: Session, row: JobRow, now: int, error: KeyquorumError |
     if row.statement:
         found = within(session).execute(_EVIDENCE, (row.job_id, row.worker)).fetchall()
         evidence = found[0][0] if found else None
-        for kind in digests:
-            artifact = by_key(session, ArtifactRow, row.job_id, kind)
-            if artifact is not None and artifact.complete:
-                digests[kind] = (artifact.sha256 or b"").hex()
+        for artifact in copies(within(session), ArtifactRow, "job_id = ? AND complete", row.job_id):
+            if artifact.kind in digests:
+                digests[artifact.kind] = (artifact.sha256 or b"").hex()
     leaf: Callable[..., Result] = Result
     machines = [evidence]
     if row.statement and len(seats.names(session, row.job_id)) > 1:

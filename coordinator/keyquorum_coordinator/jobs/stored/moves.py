@@ -26,8 +26,9 @@ from keyquorum_coordinator.jobs.stored.states import (
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
-from keyquorum_coordinator.storage.rows import by_key
+from keyquorum_coordinator.storage.rows import add_row, by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.times import duration, moment
 from keyquorum_runtime import tracing
@@ -156,23 +157,22 @@ def is_news(session: Session, row: JobRow, detail: str) -> bool:
     """Whether to store a report as an event: it says something new, and there are not too many events."""
     if row.last_event >= MAX_EVENTS_PER_ATTEMPT * row.attempts:
         return False
-    last = session.info.get("event")
-    if last is None or (last.job_id, last.sequence) != (row.job_id, row.last_event):
-        last = by_key(session, EventRow, row.job_id, row.last_event)
-    return last is None or (last.state, last.detail) != (row.state, detail[:MAX_DETAIL])
+    found = copies(within(session), EventRow, "job_id = ? AND sequence = ?", row.job_id, row.last_event)
+    return not found or (found[0].state, found[0].detail) != (row.state, detail[:MAX_DETAIL])
 
 
 def append(session: Session, row: JobRow, now: int, detail: str, error: KeyquorumError | None) -> None:
     row.last_event += 1
-    session.info["event"] = added = EventRow(
+    add_row(
+        within(session),
+        EventRow,
         job_id=row.job_id,
         sequence=row.last_event,
         time=now,
-        state=row.state,
+        state=str(row.state),
         detail=detail[:MAX_DETAIL],
         error=dump_error(error),
     )
-    session.add(added)
 
 
 def expired(row: JobRow, now: int) -> RefusedError:

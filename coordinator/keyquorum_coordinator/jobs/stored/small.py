@@ -13,7 +13,6 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from typing import Final, TypeVar
 
-from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
@@ -21,6 +20,7 @@ from keyquorum_coordinator.jobs.stored.uncommitted import touch
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, object_path
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow
 from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.storage.rows import add_row
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.job.manifest import SMALL_BYTES
 
@@ -29,12 +29,8 @@ __all__ = ["SMALL_BYTES", "Places", "places_of", "read_small", "states_of", "sto
 T = TypeVar("T")
 
 _READ_SECONDS: Final = 1.0
-_OF_JOB: Final = select(ArtifactRow).where(ArtifactRow.job_id == bindparam("job"))
 _SMALL: Final = (
     'SELECT kind, generation, "committed" FROM artifacts WHERE job_id = ? AND complete AND "committed" BETWEEN 1 AND ?'
-)
-_ADD_PART: Final = (
-    'INSERT INTO artifact_parts (job_id, kind, number, "offset", size, prefix_sha256) VALUES (?, ?, 0, 0, ?, ?)'
 )
 
 Places = Mapping[str, tuple[str, int]]
@@ -116,18 +112,24 @@ async def _storing(
 
 def _record(session: Session, job_id: str, states: Collection[ArtifactState], generation: str, now: int) -> list[str]:
     """Returns the kinds that had an earlier upload."""
-    earlier = {row.kind: row for row in session.scalars(_OF_JOB, {"job": job_id})}
-    replaced = [each.kind for each in states if each.kind in earlier]
-    for kind in replaced:
-        session.execute(delete(ArtifactPartRow).filter_by(job_id=job_id, kind=kind))
+    database = within(session)
+    replaced = []
     for each in states:
-        row = earlier.get(each.kind) or ArtifactRow(job_id=job_id, kind=each.kind)
-        row.generation, row.committed, row.updated_at = generation, each.committed, now
-        row.complete, row.sha256 = True, each.sha256
-        session.add(row)
-        session.info[each.kind] = row  # the job's leaf needs it, and the session would forget it
-    session.flush()
-    within(session).executemany(_ADD_PART, [(job_id, each.kind, each.committed, each.sha256) for each in states])
+        database.execute("DELETE FROM artifact_parts WHERE job_id = ? AND kind = ?", (job_id, each.kind))
+        if database.execute("DELETE FROM artifacts WHERE job_id = ? AND kind = ?", (job_id, each.kind)).rowcount:
+            replaced.append(each.kind)
+        key = {"job_id": job_id, "kind": each.kind}
+        add_row(
+            database,
+            ArtifactRow,
+            **key,
+            generation=generation,
+            committed=each.committed,
+            complete=True,
+            sha256=each.sha256,
+            updated_at=now,
+        )
+        add_row(database, ArtifactPartRow, **key, number=0, offset=0, size=each.committed, prefix_sha256=each.sha256)
     return replaced
 
 

@@ -33,7 +33,7 @@ from keyquorum_coordinator.jobs.stored.states import (
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, EventRow, JobRow
 from keyquorum_coordinator.storage.plain import Statements, marks, within
-from keyquorum_coordinator.storage.rows import by_key, copies
+from keyquorum_coordinator.storage.rows import add_row, by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.statements import Opening
 from keyquorum_core.leaves.types import JobSubmitted
@@ -197,31 +197,31 @@ class JobStore:
         now = self._now()
 
         def work(session: Session) -> StoredJob:
-            row = by_key(session, JobRow, new.job_id)
-            if row is not None:
-                return job_of(row)
+            known = copies(within(session), JobRow, "job_id = ?", new.job_id)
+            if known:
+                return job_of(known[0])
             may(session)
             uncommitted.require_room(session, new.owner, self._max_open, now)
-            row = JobRow(
+            add_row(
+                within(session),
+                JobRow,
                 job_id=new.job_id,
                 owner=new.owner,
                 key_id=new.key_id,
                 epoch=new.epoch,
-                state=JobState.SUBMITTED,
+                state=str(JobState.SUBMITTED),
                 manifest=new.manifest,
                 attempts=0,
                 created_at=now,
                 updated_at=now,
                 not_after=new.not_after,
-                last_event=0,
+                last_event=1,
                 niceness=-new.priority,
                 sealed_name=new.sealed_name or None,
             )
-            session.add(row)
-            session.flush()
-            moves.append(session, row, now, "", None)
+            add_row(within(session), EventRow, job_id=new.job_id, sequence=1, time=now, state="submitted", detail="")
             enter(session, new.leaf, new.job_id)
-            return job_of(row)
+            return load_job(within(session), new.job_id)
 
         return await self._changed(new.job_id, work)
 
