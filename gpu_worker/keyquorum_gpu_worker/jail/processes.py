@@ -19,6 +19,8 @@ from pathlib import Path
 __all__ = ["Usage", "children_of", "descendants", "end_all", "exact_memory", "usage_of"]
 
 _LOOKS = 4
+_LISTS_CHILDREN = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+"""Only kernels with CONFIG_PROC_CHILDREN have these lists."""
 _TOTAL = re.compile(rb"\nPss_(Anon|Shmem): +(\d+)")
 _NAMELESS = re.compile(
     rb"^[0-9a-f-]+ \S+ \S+ (\S+) (\d+) +(?:\[anon_shmem:.*|.* \(deleted\))\n(?:.*\n)*?Pss: +(\d+)", re.MULTILINE
@@ -40,6 +42,9 @@ class Usage:
 
 def children_of(pid: int) -> list[int]:
     """The direct children of a process. The list is empty if it has ended."""
+    # An empty list would let a job pass its limits, and outlive its end.
+    if not _LISTS_CHILDREN:
+        return _search_children(pid)
     out: list[int] = []
     try:
         tasks = os.listdir(f"/proc/{pid}/task")
@@ -47,10 +52,28 @@ def children_of(pid: int) -> list[int]:
         return out
     for task in tasks:
         try:
-            out += [int(child) for child in Path(f"/proc/{pid}/task/{task}/children").read_text().split()]
+            out += map(int, _read(f"/proc/{pid}/task/{task}/children").split())
         except OSError:
             continue  # the thread ended
     return out
+
+
+def _search_children(pid: int) -> list[int]:
+    out = []
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            # The name that the process chose is in brackets, and can contain brackets itself.
+            after_name = _read(f"/proc/{name}/stat").rpartition(b")")[2].split()
+        except OSError:
+            continue  # the process ended
+        if after_name[1:2] == [b"%d" % pid]:
+            out.append(int(name))
+    return out
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb", buffering=0) as file:
+        return file.read()
 
 
 def descendants(pid: int, most: float = math.inf) -> list[int]:

@@ -17,7 +17,7 @@ import pytest
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.environment.software_cache import Shelf
-from keyquorum_gpu_worker.jail import scratch, spare
+from keyquorum_gpu_worker.jail import processes, scratch, spare
 from keyquorum_gpu_worker.jail.processes import children_of
 from keyquorum_gpu_worker.jail.runner import JobRun, probe, run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base, measure, remove_tree, sweep
@@ -290,7 +290,21 @@ def test_measure_sees_depth_and_size(tmp_path: Path) -> None:
     assert held.size >= 1 << 16
 
 
-def test_nothing_is_left_running(folder: ScratchFolder) -> None:
+def test_children_are_found_on_a_kernel_that_does_not_list_them(monkeypatch):
+    program = "open('/proc/self/comm', 'w').write(') S 1 ('); print(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        listed = children_of(os.getpid())
+        monkeypatch.setattr(processes, "_LISTS_CHILDREN", False)
+        searched = children_of(os.getpid())
+        child.communicate(b"\n")
+    assert child.pid in searched
+    assert sorted(searched) == sorted(listed)
+
+
+@pytest.mark.parametrize("lists_children", [True, False])
+def test_nothing_is_left_running(folder: ScratchFolder, monkeypatch, lists_children) -> None:
+    monkeypatch.setattr(processes, "_LISTS_CHILDREN", lists_children)
     before = children_of(os.getpid())
     ended = run(
         folder,
