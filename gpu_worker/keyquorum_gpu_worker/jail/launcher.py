@@ -31,7 +31,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import NoReturn
 
 from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, notifications, own_root, seccomp
@@ -96,7 +96,7 @@ class JailSpec:
         return tuple(each for each in named if each is not None)
 
     def to_json(self) -> bytes:
-        return json.dumps(asdict(self)).encode()
+        return json.dumps({each.name: getattr(self, each.name) for each in fields(self)}).encode()
 
     @staticmethod
     def from_json(data: bytes) -> JailSpec:
@@ -275,11 +275,11 @@ class _Launcher:
         self.step("landlock", lambda: self._confine_files(supervisor=False))
         self.step("folder", lambda: os.chdir(spec.folder))
         self.step("descriptors", lambda: self._close_descriptors(to_supervisor.fileno()))
+        self.step("seccomp", lambda: self._filter_calls(to_supervisor))
         if spec.waits and not os.read(self._report, 1):  # the worker has given up the job
             os._exit(REFUSED_STATUS)
         self._layers["seccomp"] = True
         self.say(event="jailed", layers=self._layers)
-        self.step("seccomp", lambda: self._filter_calls(to_supervisor))
         self.step("exec", self._exec)
         os._exit(REFUSED_STATUS)
 

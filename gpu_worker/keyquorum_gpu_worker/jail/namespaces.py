@@ -175,9 +175,12 @@ def allowed() -> bool:
 def closed_ancestors(paths: Sequence[str]) -> list[str]:
     """Parent folders of ``paths`` that the job's user may not enter. A root of its own replaces them."""
     out = []
+    is_closed: dict[Path, bool] = {}  # most paths share their parents
     for path in paths:
         for ancestor in reversed(Path(path).parents):
-            if ancestor.exists() and not os.stat(ancestor).st_mode & stat.S_IXOTH:
+            if ancestor not in is_closed:
+                is_closed[ancestor] = ancestor.exists() and not os.stat(ancestor).st_mode & stat.S_IXOTH
+            if is_closed[ancestor]:
                 out.append(str(ancestor))
                 break
     return out

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import socket
@@ -149,8 +150,9 @@ def _check_mounts(targets: list[str], taken: tuple[str, ...]) -> None:
 def _python_folder(python: Path, folder: ScratchFolder) -> Path:
     """A folder in which ``python`` and ``python3`` are this interpreter. Virtual environments have one."""
     names = ("python", "python3")
-    if all((python.parent / name).resolve() == python.resolve() for name in names):
-        return python.parent
+    with contextlib.suppress(OSError):  # a name is missing
+        if all(python.samefile(python.parent / name) for name in names):
+            return python.parent
     links = folder.path / "bin"
     if not links.exists():
         links.mkdir()
