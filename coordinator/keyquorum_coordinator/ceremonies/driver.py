@@ -54,6 +54,7 @@ __all__ = [
     "StepAnswers",
     "attempts",
     "blaming",
+    "is_refusal",
     "parse",
     "stopped",
 ]
@@ -213,13 +214,14 @@ class Driver(ABC):
         *,
         enough: Callable[[Mapping[str, bytes]], bool] | None = None,
         yields: bool = True,
+        patient: bool = True,
     ) -> StepAnswers:
         """Ask custodians at the same time, except those whose answers are stored.
 
-        If a custodian's admin must approve, the custodian is asked again until that happens, or until another
-        custodian refuses. When the answers so far are ``enough``, the remaining custodians get :data:`GRACE` seconds,
+        If a custodian's admin must approve, the custodian is asked again until that happens, or until the step
+        :meth:`is_hopeless`. When the answers so far are ``enough``, the remaining custodians get :data:`GRACE` seconds,
         or three times the time so far if that is longer. Custodians that wait for their operators are not limited by
-        this. A step that ``yields`` lets releases go first.
+        this. A step that ``yields`` lets releases go first. One that is not ``patient`` waits for no admin.
         """
         wanted = [name for name in names if name in self.links]
         stored = self._stored.get(step, {})
@@ -227,6 +229,8 @@ class Driver(ABC):
         errors: dict[str, KeyquorumError] = {}
         waiting: set[str] = set()
         hopeless = asyncio.Event()
+        if not patient:
+            hopeless.set()
         total = len(wanted)
         self.tell(CeremonyProgress(self.plan.ceremony_id, step, "", len(answers), total))
 
@@ -235,7 +239,7 @@ class Driver(ABC):
                 answer = await self._until_approved(step, link, call, waiting, hopeless, len(answers), total)
             except KeyquorumError as error:
                 errors[link.id] = error
-                if not isinstance(error, UnavailableError) and "stale" not in error.details:
+                if self.is_hopeless(errors):
                     hopeless.set()
                 return
             answers[link.id] = self._unsaved[step, link.id] = answer.SerializeToString()
@@ -249,6 +253,10 @@ class Driver(ABC):
             async with self.precedence.step() if yields else contextlib.nullcontext():
                 await self._gather({link.id: one(link) for link in missing}, answers, errors, waiting, enough)
         return StepAnswers(answers, errors)
+
+    def is_hopeless(self, errors: Mapping[str, KeyquorumError]) -> bool:
+        """Whether these errors end the ceremony, so that it waits for no admin."""
+        return any(map(is_refusal, errors.values()))
 
     async def _gather(
         self,
@@ -372,15 +380,7 @@ class Driver(ABC):
         """Cancel the ceremony at all custodians that can be reached, and record why.
 
         Other custodians learn of it when they are next asked about this ceremony: then they refuse to continue."""
-        request = pb.CancelRequest(ceremony_id=self.plan.ceremony_id, cause=f"{error.reason}: {error.message}"[:500])
-
-        async def cancel(link: Link) -> None:
-            try:
-                await link.ceremonies.Cancel(request, timeout=_CANCEL_TIMEOUT)
-            except (grpc.aio.AioRpcError, KeyquorumError) as failure:
-                _log.warning("ceremony.cancel_failed", custodian=link.id, error=type(failure).__name__)
-
-        await asyncio.gather(*(cancel(link) for link in self.links.values()))
+        await self.cancel_at(self.links, f"{error.reason}: {error.message}")
 
         def work(session: Session) -> None:
             if isinstance(error, _VoidError) and self._stored_step(session) not in ENDED:
@@ -390,6 +390,18 @@ class Driver(ABC):
             self.enter_leaf(session, NOTHING, str(error.reason))
 
         await self.end(work)
+
+    async def cancel_at(self, names: Iterable[str], cause: str) -> None:
+        """End the part of these custodians, if they can be reached."""
+        request = pb.CancelRequest(ceremony_id=self.plan.ceremony_id, cause=cause[:500])
+
+        async def cancel(link: Link) -> None:
+            try:
+                await link.ceremonies.Cancel(request, timeout=_CANCEL_TIMEOUT)
+            except (grpc.aio.AioRpcError, KeyquorumError) as failure:
+                _log.warning("ceremony.cancel_failed", custodian=link.id, error=type(failure).__name__)
+
+        await asyncio.gather(*(cancel(self.links[name]) for name in names))
 
     async def _note(self, error: KeyquorumError) -> None:
         """Record why a ceremony that can't be cancelled any more has stopped."""
@@ -497,6 +509,11 @@ class Driver(ABC):
                     for custodian, data in given.items()
                 ],
             )
+
+
+def is_refusal(error: KeyquorumError) -> bool:
+    """False for the error of a custodian that can't be reached, or is stale."""
+    return not isinstance(error, UnavailableError) and "stale" not in error.details
 
 
 def _present(names: Iterable[str]) -> dict[str, str]:

@@ -1,7 +1,7 @@
 """Drives *repair* and *replace*: propose, give, restore.
 
-All co-holders that can be reached give their copies of the target's seeds. Each seed needs one giver. Nothing changes
-at the target before the last step, so a stop loses nothing.
+All co-holders that can be reached give their copies of the target's seeds. Each seed needs one giver, so a co-holder
+that refuses or lies is left out. Nothing changes at the target before the last step, so a stop loses nothing.
 """
 
 from __future__ import annotations
@@ -13,7 +13,18 @@ from collections.abc import Collection, Mapping
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyProgress, Driver, attempts, blaming, parse, stopped
+from keyquorum_coordinator.ceremonies.driver import (
+    CeremonyProgress,
+    Driver,
+    OvertakenError,
+    StepAnswers,
+    attempts,
+    blaming,
+    is_refusal,
+    parse,
+    stopped,
+)
+from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
@@ -21,14 +32,16 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.parts import co_holders
 from keyquorum_core.ceremony.rebuild import (
     GIFT_TYPE,
+    MAX_GIFT,
     REBUILD_RECEIPT_TYPE,
     Gift,
     RebuildReceipt,
     check_gift,
     check_rebuilt,
 )
-from keyquorum_core.ceremony.states import Step, phase
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.ceremony.states import Kind, Step, phase
+from keyquorum_core.crypto.signing import open_envelope
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
@@ -44,14 +57,31 @@ class Rebuilding(Driver):
         named = peek_certificate(certificate).plan.roster_digest
         rosters = await self.database.read(lambda session: older_rosters(session, self.roster, named))
         propose = pb.ProposeRequest(plan=self.envelope, certificate=certificate, rosters=rosters, ceremony_keys=True)
-        names = [plan.target, *co_holders(plan.quorum, plan.target)]
-        asked = await self.ask(
+        # A co-holder could claim for a week that its admin must approve. So a repair first tries without admins.
+        asked = await self._propose(propose, patient=plan.kind is Kind.REPLACE)
+        try:
+            await self._rebuild(propose, asked)
+        except OvertakenError:
+            raise
+        except KeyquorumError:
+            if plan.kind is Kind.REPLACE or not _waiting(asked.errors):
+                raise
+            await self._rebuild(propose, await self._propose(propose, patient=True))
+
+    async def _propose(self, propose: pb.ProposeRequest, *, patient: bool) -> StepAnswers:
+        plan = self.plan
+        return await self.ask(
             Step.PROPOSE,
-            names,
+            [plan.target, *co_holders(plan.quorum, plan.target)],
             lambda link: link.ceremonies.Propose(propose, timeout=phase(plan.kind, Step.PROPOSE).attempt),
             enough=lambda answered: plan.target in answered and self._uncovered(answered) is None,
+            patient=patient,
         )
-        if plan.target not in asked.answers or self._refused(asked.errors):
+
+    async def _rebuild(self, propose: pb.ProposeRequest, asked: StepAnswers) -> None:
+        """The steps after *propose*, with the custodians that have agreed."""
+        plan, certificate = self.plan, propose.certificate
+        if plan.target not in asked.answers or self.is_hopeless(asked.errors):
             raise stopped(Step.PROPOSE, asked.errors or {plan.target: _not_in_roster(plan.target)})
         answers = parse(Step.PROPOSE, pb.ProposeResponse, asked.answers)
         older = self.outdated(answers)
@@ -60,7 +90,8 @@ class Rebuilding(Driver):
         agreed = {name: each for name, each in answers.items() if name not in older}
         self._check_covered(Step.PROPOSE, agreed, {**asked.errors, **older})
         await self.enter(Step.GIVE, present=agreed)
-        gifts = await self._gifts([name for name in agreed if name != plan.target], await self._request(propose))
+        givers = [name for name in agreed if name != plan.target]
+        gifts, failed = await self._gifts(givers, await self._request(propose))
         await self.enter(Step.RESTORE)
         request = pb.RestoreRequest(ceremony_id=plan.ceremony_id, certificate=certificate, gifts=gifts)
         restored = await self.ask_all(
@@ -69,14 +100,16 @@ class Rebuilding(Driver):
             lambda link: link.ceremonies.Restore(request, timeout=phase(plan.kind, Step.RESTORE).attempt),
         )
         receipt = parse(Step.RESTORE, pb.RestoreResponse, restored)[plan.target].receipt
-        await self._finish(certificate, receipt)
+        await self.cancel_at(_waiting(asked.errors), "the other co-holders were enough")
+        await self._finish(certificate, receipt, _refusals({**asked.errors, **failed}))
 
-    @staticmethod
-    def _refused(errors: Mapping[str, KeyquorumError]) -> bool:
-        """Whether a custodian refused. Custodians that can't be reached, or are stale themselves, are not needed."""
-        return any(
-            not isinstance(error, UnavailableError) and "stale" not in error.details for error in errors.values()
-        )
+    def is_hopeless(self, errors: Mapping[str, KeyquorumError]) -> bool:
+        plan, refusals = self.plan, _refusals(errors)
+        # An admin who does not approve a replacement may be the only one who has compared the new fingerprint.
+        if plan.kind is Kind.REPLACE and any(each.reason is Reason.APPROVAL for each in refusals.values()):
+            return True
+        others = [name for name in plan.quorum.ids if name not in errors]
+        return plan.target in refusals or (bool(refusals) and self._uncovered(others) is not None)
 
     def _check_covered(self, step: Step, givers: Mapping[str, object], errors: Mapping[str, KeyquorumError]) -> None:
         """Raise an error if a seed of the target has no giver."""
@@ -105,26 +138,34 @@ class Rebuilding(Driver):
             assert isinstance(answer, pb.ProposeResponse)  # noqa: S101 - what Propose answers
             return answer.statement
 
-    async def _gifts(self, givers: list[str], request: bytes) -> list[pb.Gift]:
+    async def _gifts(self, givers: list[str], request: bytes) -> tuple[list[pb.Gift], Mapping[str, KeyquorumError]]:
+        """The gifts that the target can check, and the errors of the other givers."""
         plan = self.plan
         give = pb.GiveRequest(ceremony_id=plan.ceremony_id, request=request)
+
+        async def call(link: Link) -> pb.GiveResponse:
+            response: pb.GiveResponse = await link.ceremonies.Give(give, timeout=phase(plan.kind, Step.GIVE).attempt)
+            await asyncio.to_thread(self._check_gift, link.id, response)
+            return response
+
         asked = await self.ask(
-            Step.GIVE,
-            givers,
-            lambda link: link.ceremonies.Give(give, timeout=phase(plan.kind, Step.GIVE).attempt),
-            enough=lambda answered: self._uncovered(answered) is None,
+            Step.GIVE, givers, call, enough=lambda answered: self._uncovered(answered) is None, patient=False
         )
-        if self._refused(asked.errors):
-            raise stopped(Step.GIVE, asked.errors)
         given = parse(Step.GIVE, pb.GiveResponse, asked.answers)
         self._check_covered(Step.GIVE, given, asked.errors)
-        gifts = []
-        for name, response in sorted(given.items()):
-            with blaming(Step.GIVE, name):
-                gift = Gift.parse(self.signed(response.statement, GIFT_TYPE, name, "gift"))
-                await asyncio.to_thread(check_gift, plan, gift, name, response.sealed)
-            gifts.append(pb.Gift(**{"from": name}, statement=response.statement, sealed=response.sealed))
-        return gifts
+        gifts = [
+            pb.Gift(**{"from": name}, statement=response.statement, sealed=response.sealed)
+            for name, response in sorted(given.items())
+        ]
+        return gifts, asked.errors
+
+    def _check_gift(self, name: str, response: pb.GiveResponse) -> None:
+        """Check a gift with the target's own limits, because the target refuses all gifts if one is malformed."""
+        # One blob could fill the message to the target.
+        if len(response.sealed) > MAX_GIFT:
+            raise MalformedError(Reason.TOO_LARGE, "the gift is too large", expected=f"at most {MAX_GIFT} bytes")
+        gift = Gift.parse(open_envelope(response.statement, GIFT_TYPE, self.identities[name], "gift"))
+        check_gift(self.plan, gift, name, response.sealed)
 
     async def _certificate(self) -> bytes:
         """The certificate that the plan names, from this coordinator's database or from a custodian."""
@@ -140,7 +181,7 @@ class Rebuilding(Driver):
         rosters = [self.roster, *map(peek_roster, older)]
         return await fetch_certificate(self.links, rosters, plan.key_id, plan.epoch, plan.certificate)
 
-    async def _finish(self, certificate: bytes, envelope: bytes) -> None:
+    async def _finish(self, certificate: bytes, envelope: bytes, refusals: Mapping[str, KeyquorumError]) -> None:
         plan = self.plan
         with blaming(Step.RESTORE, plan.target):
             payload = self.signed(envelope, REBUILD_RECEIPT_TYPE, plan.target, "receipt")
@@ -160,8 +201,19 @@ class Rebuilding(Driver):
             )
 
         await self.end(work)
-        note = f"these custodians gave wrong seeds: {wrong}" if wrong else ""
+        notes = [f"these custodians gave wrong seeds: {wrong}"] if wrong else []
+        notes += [f"{name} was left out ({error.reason})" for name, error in sorted(refusals.items())]
+        note = "; ".join(notes)
         self.tell(CeremonyProgress(plan.ceremony_id, Step.DONE, plan.target, 1, 1, certificate, note=note))
+
+
+def _refusals(errors: Mapping[str, KeyquorumError]) -> dict[str, KeyquorumError]:
+    return {name: error for name, error in errors.items() if is_refusal(error)}
+
+
+def _waiting(errors: Mapping[str, KeyquorumError]) -> list[str]:
+    """The custodians whose admins have not decided yet."""
+    return [name for name, error in errors.items() if isinstance(error, StateError) and error.reason is Reason.APPROVAL]
 
 
 def _not_in_roster(name: str) -> KeyquorumError:

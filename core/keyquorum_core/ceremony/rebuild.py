@@ -38,6 +38,7 @@ from keyquorum_core.times import between, moment
 
 __all__ = [
     "GIFT_TYPE",
+    "MAX_GIFT",
     "REBUILD_RECEIPT_TYPE",
     "REBUILD_REQUEST_TYPE",
     "REQUEST_LIFETIME",
@@ -61,6 +62,8 @@ REBUILD_RECEIPT_TYPE: Final = "application/vnd.keyquorum.rebuild-receipt.v1+json
 
 REQUEST_LIFETIME: Final = 600
 """How long a rebuild request is answered, in seconds. The target signs a new one when it is asked again."""
+MAX_GIFT: Final = 2 << 20
+"""More bytes than the blob of any honest gift has."""
 _MAX_STATEMENT = 1 << 16
 
 

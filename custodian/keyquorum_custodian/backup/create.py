@@ -20,6 +20,7 @@ from typing import Final
 from keyquorum_core.backup.file import KEYSTORE, TOKEN, BackedEpoch, BackupStatement, BackupWriter
 from keyquorum_core.backup.records import SEEDS_EACH, Record, join, pack_seeds
 from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.rebuild import MAX_GIFT
 from keyquorum_core.ceremony.states import State
 from keyquorum_core.encoding.streams import Sink
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
@@ -65,7 +66,6 @@ reads the ledger again."""
 
 _RELEASES: Final = 256  # releases to read at a time
 _MAX_FILE: Final = 16 << 20
-_MAX_BLOB: Final = 2 << 20  # more than any honest gift
 
 
 class Snapshot:
@@ -366,7 +366,7 @@ def _records_after_epochs(keystore: Keystore) -> Iterator[Record]:
             "what": each.what,
         }
         # With a gift that fits into no record, one custodian could make every later backup fail.
-        gift = each.sealed if len(each.sealed) <= _MAX_BLOB else b""
+        gift = each.sealed if len(each.sealed) <= MAX_GIFT else b""
         yield Record("accusation", about, join(each.statement, gift))
     yield from _leases(keystore)
     yield from _quarantine(keystore)

@@ -6,6 +6,8 @@ honest ceremony succeeds.
 
 from __future__ import annotations
 
+import asyncio
+import hashlib
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,9 +16,12 @@ import pytest
 
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_core.ceremony.parts import shared_indices
+from keyquorum_core.ceremony.rebuild import Gift
 from keyquorum_core.ceremony.states import MAKING, PHASES, REBUILDING, Kind, State, Step
 from keyquorum_core.ceremony.states import phase as phase_of
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.crypto.signing import MAX_ENVELOPE
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.ceremonies import Make, Rebuild, derived, derived_by_holders, refused
 from tests.support.custodian import THREE, Committee, build_committee
 from tests.support.direct import DirectFanout, MortalDatabase, end_of
@@ -264,3 +269,86 @@ async def test_a_co_holder_that_gives_wrong_seeds_is_named_and_the_others_suffic
     accused = [each.custodian for each in scene.committee.open(LOST).keystore.accusations()]
     assert (LIAR in end.note, accused) == ((False, []) if what == "silence" else (True, [LIAR]))
     assert derived(scene.committee, 2)
+
+
+def raising(error: KeyquorumError) -> Lie:
+    def lie(twin: Twin, answer: object) -> object:
+        raise error
+
+    return lie
+
+
+def _huge(twin: Twin, answer: object) -> object:
+    blob = bytes(3 << 20)
+    return twin.gives(Gift(twin.plan.digest, LIAR, LOST, hashlib.sha256(blob).hexdigest()), blob)
+
+
+def _padded(twin: Twin, answer: pb.GiveResponse) -> object:
+    return pb.GiveResponse(statement=answer.statement + b" " * MAX_ENVELOPE, sealed=answer.sealed)
+
+
+OBSTACLES: dict[str, tuple[Step, Lie]] = {
+    "refuses the plan": (Step.PROPOSE, raising(RefusedError(Reason.POLICY, "no"))),
+    "refuses to give": (Step.GIVE, raising(RefusedError(Reason.POLICY, "no"))),
+    "waits for its admin to give": (Step.GIVE, raising(StateError(Reason.APPROVAL, "soon"))),
+    "signs nothing": (Step.GIVE, lambda *_: pb.GiveResponse()),
+    "names another blob": (Step.GIVE, lambda _, answer: pb.GiveResponse(statement=answer.statement, sealed=b"x")),
+    "pads its statement": (Step.GIVE, _padded),
+    "fills the message": (Step.GIVE, _huge),
+}
+
+
+async def rebuilt_despite(scene: Scene, kind: Kind, step: Step, lie: Lie) -> str:
+    """Returns the note for the operator."""
+    ordered = STAGES[kind].order(scene.committee)
+    twin = Twin(scene.committee, ordered.plan, Phase(kind, step), lie)
+    end = await asyncio.wait_for(end_of(scene.ceremonies(twin), ordered.envelope), 20)
+    assert derived(scene.committee, ordered.plan.epoch)
+    return end.note
+
+
+@pytest.fixture(scope="module")
+def replaced(five: Committee, tmp_path_factory: pytest.TempPathFactory) -> Committee:
+    custodians = tuple((each.id, each.jurisdiction) for each in five.roster.custodians)
+    built = build_committee(tmp_path_factory.mktemp("replaced"), custodians, {"at_least": 3})
+    STAGES[Kind.REPLACE].prepare(built)
+    built.close()
+    return built
+
+
+@pytest.mark.parametrize("kind", sorted(REBUILDING))
+@pytest.mark.parametrize("what", list(OBSTACLES))
+async def test_one_co_holder_stops_no_rebuild(five, replaced, scenes, what, kind) -> None:
+    scene = scenes(five if kind is Kind.REPAIR else replaced)
+    assert LIAR in await rebuilt_despite(scene, kind, *OBSTACLES[what])
+    assert not scene.committee.open(LOST).keystore.accusations()
+
+
+@pytest.mark.parametrize("error", [StateError, RefusedError], ids=["waits", "rejects"])
+async def test_one_co_holders_admin_stops_no_repair(five, scenes, error) -> None:
+    lie = raising(error(Reason.APPROVAL, "my admin"))
+    assert LIAR in await rebuilt_despite(scenes(five), Kind.REPAIR, Step.PROPOSE, lie)
+
+
+async def test_a_repair_waits_for_an_admin_if_the_other_gifts_are_wrong(five, scenes, monkeypatch) -> None:
+    scene = scenes(five)
+    monkeypatch.setattr(scene.committee.open(VICTIM).ceremonies.approvals, "automatic", lambda _: False)
+    note = await rebuilt_despite(scene, Kind.REPAIR, Step.GIVE, _of_another_epoch)
+    assert (LIAR in note, VICTIM in note) == (True, False)
+
+
+async def test_an_admin_that_a_repair_did_not_need_is_no_longer_asked(five, scenes, monkeypatch) -> None:
+    scene = scenes(five)
+    approvals = scene.committee.open(VICTIM).ceremonies.approvals
+    monkeypatch.setattr(approvals, "automatic", lambda _: False)
+    monkeypatch.setattr(approvals, "decide", lambda *_, **__: None)
+    assert VICTIM in await rebuilt_despite(scene, Kind.REPAIR, Step.GIVE, lambda _, answer: answer)
+    assert not approvals.pending()
+
+
+async def test_an_admins_rejection_stops_a_replacement(replaced, scenes) -> None:
+    """That admin may be the only one who has compared the new fingerprint."""
+    scene = scenes(replaced)
+    with pytest.raises(RefusedError, match="rejected"):
+        await rebuilt_despite(scene, Kind.REPLACE, Step.PROPOSE, raising(RefusedError(Reason.APPROVAL, "rejected")))
+    assert not scene.committee.open(LOST).keystore.epochs()
