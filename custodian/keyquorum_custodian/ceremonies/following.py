@@ -15,7 +15,7 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
 from keyquorum_core.legacy import epoch_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonySeat
@@ -73,7 +73,7 @@ class Following:
                 self._activate(change.content)
             else:
                 self._release(change)
-                has_released = True
+            has_released |= kind != KEY
         if has_released:
             self._keep_undecided()
         changes.follow_keys(changes.decided_size)
@@ -122,12 +122,21 @@ class Following:
             self._store(entered, value)
 
     def _keep_undecided(self) -> None:
-        """Store the undecided dates again, because an earlier notice may just have taken their place."""
+        """Store the undecided notices again, because an earlier release may just have taken their place."""
         changes = self._seat.changes
         for _, entered in changes.valid((EPOCH,), changes.decided_size):
-            change = peek_bulletin(entered.content)
-            if change.kind != ERASURE and (value := Notice.read(change)).notice.change == POSTPONE:
+            if (value := _keeping(entered)) is not None:
                 self._store(entered, value, decided=False)
+
+    def _keep_lost(self, digest: str, release: Notice) -> None:
+        """Store the notices again that came after this release in a lost log, and that the new log lacks."""
+        changes, tag = self._seat.changes, release.topic.tag
+        for log, _ in changes.logs()[:-1]:
+            index = log.index_of(digest)
+            while index is not None and (later := log.after(tag, index)) is not None:
+                index = later.index
+                if changes.index_of(later.digest) is None and (value := _keeping(later)) is not None:
+                    self._keep(value, index, 0, False)
 
     def _end_waiting(self, waited: InForce) -> None:
         """Store a notice if its waiting period ends with this change."""
@@ -142,7 +151,9 @@ class Following:
                 return
         mark = changes.at(tag, waited.index + 1)
         if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
-            self._keep(Notice.read(change), waited.index, 0, True)
+            release = Notice.read(change)
+            self._keep(release, waited.index, 0, True)
+            self._keep_lost(digest, release)
 
     def _store(self, entered: InForce, value: Notice, *, decided: bool = True) -> None:
         for log, _ in self._seat.changes.logs()[:-1]:
@@ -150,3 +161,14 @@ class Following:
             if (index := log.index_of(entered.digest)) is not None and index < log.keys_followed:  # check
                 return
         self._keep(value, entered.index, self._entered_after.get(entered.index, 0), decided)
+        if decided and value.notice.change != REGISTER:
+            self._keep_lost(entered.digest, value)
+
+
+def _keeping(entered: InForce) -> Notice | None:
+    """The notice in this change, if it can keep an epoch."""
+    change = peek_bulletin(entered.content)
+    if change.kind != Notice.KIND:
+        return None
+    value = Notice.read(change)
+    return None if value.notice.change == DEREGISTER else value

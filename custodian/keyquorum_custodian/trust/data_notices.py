@@ -55,7 +55,7 @@ _KEEP: Final = (
 _KEEP_UNTIL: Final = (
     "INSERT INTO data_notices VALUES (?, ?, ?, 'until', ?, ?)"
     " ON CONFLICT DO UPDATE SET number = max(excluded.number, data_notices.number), value = excluded.value"
-    " WHERE excluded.value > data_notices.value OR excluded.number > data_notices.number"
+    " WHERE excluded.value > data_notices.value OR (? AND excluded.number > data_notices.number)"
 )
 _TAKE_OVER: Final = (
     "INSERT INTO data_notices SELECT key_id, ?, epoch, subject, number, value FROM data_notices"
@@ -212,7 +212,7 @@ class DataNotices:
         where = notice.key_id, notice.owner, notice.epoch
         if notice.change == POSTPONE and self._ledger_decides:
             # As for a registration: an earlier withdrawal with a later date must not undo a confirmed postponement.
-            self._keystore.change(_KEEP_UNTIL, *where, notice.number if decided else 0, notice.until)
+            self._keystore.change(_KEEP_UNTIL, *where, notice.number, notice.until, decided)
         elif notice.change == POSTPONE:
             self._set(notice, ["until"], notice.until)
         elif notice.change == REGISTER and self._ledger_decides:

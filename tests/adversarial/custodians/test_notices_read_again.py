@@ -162,22 +162,48 @@ def test_a_postponement_that_was_only_read_stops_an_erasure_in_a_new_log(committ
     assert {epochs(committee, name)[0] for name in committee.ids} == {(1, "retired")}
 
 
-@pytest.mark.parametrize(("release", "keep"), [(POSTPONE, POSTPONE), (DEREGISTER, REGISTER)])
-def test_a_release_that_is_decided_late_does_not_undo_a_later_notice_that_was_only_read(committee, release, keep):
-    log, owner, witness = committee.ledger, committee.owner.identity, committee.nodes["ch-1"].witness
+def read(committee, change, files, ahead=0, until=0):
+    committee.clock.now += 1
+    owner = committee.owner.identity
+    said = DataNotice("demo", "key-1", 1, "alice", (committee.clock.now + ahead) * 1000, change, files, until)
+    value = Notice(owner="alice", identity=owner.public, notice=said)
+    only_read(committee, owners_change(committee, owner, value, replaces=""))
 
-    def read(change, until=0):
-        committee.clock.now += 1
-        files = () if change == POSTPONE else FILE
-        said = DataNotice("demo", "key-1", 1, "alice", committee.clock.now * 1000, change, files, until)
-        value = Notice(owner="alice", identity=owner.public, notice=said)
-        only_read(committee, owners_change(committee, owner, value, replaces=""))
 
-    read(release)
-    of_the_release = log.cosigned()
-    read(keep, committee.clock.now + 100 * DAY if keep == POSTPONE else 0)
-    witness.update(log.update(witness.size, cosigned=of_the_release))
-    assert committee.nodes["ch-1"].changes.decided_size == log.size - 1
+@pytest.mark.parametrize("where", ["in this log", "in a new log without that notice"])
+@pytest.mark.parametrize("ahead", [0, 120])
+@pytest.mark.parametrize(("release", "keep", "files"), [(POSTPONE, POSTPONE, ()), (DEREGISTER, REGISTER, FILE)])
+def test_a_release_that_is_decided_late_does_not_undo_a_later_notice_that_was_only_read(
+    committee, release, keep, files, ahead, where
+):
+    log, witness = committee.ledger, committee.nodes["ch-1"].witness
+    read(committee, release, files, ahead)
+    of_the_release, changes = log.cosigned(), list(log.contents)
+    read(committee, keep, files, until=committee.clock.now + 100 * DAY if keep == POSTPONE else 0)
+    if where == "in this log":
+        witness.update(log.update(witness.size, cosigned=of_the_release))
+        assert committee.nodes["ch-1"].changes.decided_size == log.size - 1
+    else:
+        continue_with(committee, changes)
+    assert keeping(committee) == set(committee.ids)
+    committee.clock.now += 600
+    tell(committee, release, files)
+    assert not keeping(committee)
+
+
+@pytest.mark.parametrize("where", ["in this log", "in a new log without that notice"])
+def test_a_waiting_period_whose_end_is_decided_late_does_not_undo_a_later_registration(committee, where):
+    log, witness = committee.ledger, committee.nodes["ch-1"].witness
+    tell(committee, DEREGISTER, SLOTS, ahead=999 * DAY, ends=False)
+    for word in waited(committee):
+        only_read(committee, word)
+    of_the_end, changes = log.cosigned(), list(log.contents)
+    read(committee, REGISTER, SLOTS)
+    assert keeping(committee) == set(committee.ids)
+    if where == "in this log":
+        witness.update(log.update(witness.size, cosigned=of_the_end))
+    else:
+        continue_with(committee, changes)
     assert keeping(committee) == set(committee.ids)
 
 
@@ -221,3 +247,11 @@ def test_a_former_member_releases_no_epoch_in_a_log_that_still_lists_it(committe
     release = Notice(**who, notice=said, delegate=Delegate("bob", bob.public))
     enter(committee, owners_change(committee, bob, release, replaces=""))
     assert keeping(committee) == (set() if lost == "something else" else set(committee.ids))
+
+
+def test_a_withheld_withdrawal_does_not_end_a_postponement_that_was_only_read(committee):
+    changes, until = list(committee.ledger.contents), committee.clock.now + 100 * DAY
+    read(committee, POSTPONE, (), until=until)
+    continue_with(committee, changes)
+    tell(committee, POSTPONE, (), ahead=-120)
+    assert kept_until(committee) == {until}
