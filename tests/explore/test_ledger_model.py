@@ -120,6 +120,16 @@ def test_every_defence_and_every_promise_has_an_attack():
     assert {promise for promise, _, _, _ in ATTACKS} == set(Promise)
 
 
+@pytest.mark.parametrize(
+    ("cluster", "story"),
+    [(THREE, STORIES["continuation"]), (WITNESSED, ONE_LEAF), (FIVE, ONE_LEAF)],
+    ids=list(CLUSTERS),
+)
+def test_admins_who_approve_every_continuation_lose_no_decision(cluster, story):
+    """They can lose a restriction that was reported before its decision. ``test_kept.py`` covers that."""
+    LedgerSearch(cluster, story, Defence.KEEP_READ, set(Promise) - {Promise.REPORTED}).run()
+
+
 def test_a_continuation_can_lose_what_only_a_witness_and_a_lost_custodian_had():
     """A limit of the design. The remaining custodians never saw the change, so they cannot insist on it."""
     story = Story(GRANTED, (Leaf.WITHDRAWAL,), Successor.RESTORED, continuation=True)

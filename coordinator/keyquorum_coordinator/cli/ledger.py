@@ -206,6 +206,13 @@ def continue_(
         Path | None, typer.Option(help="The old log's newest checkpoint, if you have a newer one than the custodians.")
     ] = None,
     anyway: Annotated[bool, typer.Option("--anyway", help="Continue even if the old log has lost no leaves.")] = False,
+    from_custodians: Annotated[
+        bool,
+        typer.Option(
+            "--from-custodians",
+            help="Take all changes from the custodians, because this log is forked or they refuse it.",
+        ),
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Create a new log that continues this one, after leaves were lost permanently. Stop the coordinator first.
@@ -238,6 +245,7 @@ def continue_(
                     database=database,
                     checkpoint=note,
                     anyway=anyway,
+                    from_custodians=from_custodians,
                 )
             finally:
                 jobs.close()

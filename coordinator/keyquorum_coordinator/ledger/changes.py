@@ -223,6 +223,8 @@ class Changes:
             except KeyquorumError as error:
                 _log.warning("ledger.offer_refused", custodian=link.id, reason=str(error.reason), message=error.message)
 
+        if decide:  # in a new log, an offer must not get in front of the old changes
+            await self._rosters_entered.wait()
         await asyncio.gather(*(take(link) for link in self._fanout.links.values() if link.connected))
         if decide:
             await self._witnesses.decide()

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 import grpc.aio
-from sqlalchemy import func, or_, select
+from sqlalchemy import and_, func, or_, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Fanout
@@ -42,6 +42,8 @@ _DAILY: Final = 256 << 20
 """Bytes of changes for each owner and kind, and of offers for each custodian. Custodians never delete them."""
 _LEAST: Final = 4096
 """What the smallest offer counts as. A signature is larger."""
+_MALFORMED: Final = ""
+"""The kind of a content that cannot be read."""
 _ANSWER_SECONDS: Final = 5.0
 _RECENT_BYTES: Final = 1 << 20
 _STORE: Final = """
@@ -72,7 +74,9 @@ class Contents:
         """The work of :meth:`keep`, for a transaction of the caller. A ``short`` content needs no other thread."""
         now = int(self._clock()) if limited else 0
         row = _row(content, now) if short else await self._database.call(_row, content, now)
+        return self._storing(row, limited=limited)
 
+    def _storing(self, row: ChangeRow, *, limited: bool) -> Callable[[Session], None]:
         def store(session: Session) -> None:
             database = within(session)
             if database.execute("SELECT 1 FROM changes WHERE content_sha256 = ?", (row.content_sha256,)).fetchall():
@@ -83,7 +87,7 @@ class Contents:
             database.execute(_STORE, values)
 
         if row.size <= _RECENT_BYTES:
-            self._recent[row.content_sha256] = content
+            self._recent[row.content_sha256] = row.content
         return store
 
     async def keep_offered(self, content: bytes, custodian: str) -> None:
@@ -113,9 +117,13 @@ class Contents:
         # Clients would get a copy with false signatures, and could not follow the roster.
         await self._database.call(lambda: open_successor(envelope, peek_roster(before.content)))
 
-    async def stored(self, digest: str) -> ChangeRow | None:
-        """A change in the database, by the digest of its envelope or of its payload."""
-        query = select(ChangeRow).where(or_(ChangeRow.content_sha256 == digest, ChangeRow.digest == digest)).limit(1)
+    async def stored(self, digest: str, *, of_leaf: bool = False) -> ChangeRow | None:
+        """A change in the database, by the digest of its envelope or of its payload. A digest ``of_leaf`` is of no
+        payload, and its content may be malformed."""
+        wanted = ChangeRow.content_sha256 == digest
+        if not of_leaf:
+            wanted = and_(or_(wanted, ChangeRow.digest == digest), ChangeRow.kind != _MALFORMED)
+        query = select(ChangeRow).where(wanted).limit(1)
 
         def read(session: Session) -> ChangeRow | None:
             row = session.scalar(query)
@@ -132,16 +140,17 @@ class Contents:
         found = await self._database.read(lambda session: {row.digest: row.content for row in session.execute(query)})
         return await self._database.call(lambda: {k: v for k, v in found.items() if peek_roster(v).version > after})
 
-    async def find(self, digest: str) -> ChangeRow | None:
+    async def find(self, digest: str, *, of_leaf: bool = False) -> ChangeRow | None:
         """As :meth:`stored`, but asks the custodians for a change that the database lacks."""
-        if (row := await self.stored(digest)) is not None:
+        if (row := await self.stored(digest, of_leaf=of_leaf)) is not None:
             return row
+        request = pb.ReadRequest(content=digest, changes=of_leaf)
         for link in (link for link in self._fanout.links.values() if link.connected):
             with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):
-                answer = await link.ledger_copies.Read(pb.ReadRequest(content=digest), timeout=_ANSWER_SECONDS)
-                row = await self._database.call(_row, answer.content, 0)
-                if digest in (row.content_sha256, row.digest):
-                    await self.keep(answer.content, limited=False)
+                answer = await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
+                row = await self._database.call(_any_row if of_leaf else _row, answer.content, 0)
+                if digest == row.content_sha256 or (digest == row.digest and not of_leaf):
+                    await self._database.write(self._storing(row, limited=False))
                     return row
         _log.error("ledger.content_missing", digest=digest)
         return None
@@ -155,7 +164,10 @@ class Contents:
                 continue
             digest = Change.parse(leaf).content_sha256
             content = self._recent.get(digest)
-            if content is None and (row := await (self.find if fetch else self.stored)(digest)) is not None:
+            if (
+                content is None
+                and (row := await (self.find if fetch else self.stored)(digest, of_leaf=True)) is not None
+            ):
                 content = row.content
             if content is None or size > _AT_ONCE or len(found) >= _MOST:
                 break
@@ -174,6 +186,22 @@ def _row(content: bytes, now: int) -> ChangeRow:
         digest=named.digest,
         kind=kind,
         owner=_owner_of(kind, content),
+        size=len(content),
+        stored_at=now,
+        content=content,
+    )
+
+
+def _any_row(content: bytes, now: int) -> ChangeRow:
+    """A hostile coordinator can have any bytes decided, as a void change. Every later log must repeat them."""
+    with contextlib.suppress(KeyquorumError):
+        return _row(content, now)
+    sha256 = hashlib.sha256(content).hexdigest()
+    return ChangeRow(
+        content_sha256=sha256,
+        digest=sha256,
+        kind=_MALFORMED,
+        owner="",
         size=len(content),
         stored_at=now,
         content=content,

@@ -28,10 +28,7 @@ from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Changes", "Place"]
-
-Place = tuple[int, int]
-"""The number of a log among those that this custodian has followed, and a leaf in it."""
+__all__ = ["Changes"]
 
 _TOPIC: Final = """
 SELECT digest, means, leaf_index, content_sha256 FROM change_topics JOIN changes USING (log, leaf_index)
@@ -44,6 +41,13 @@ WHERE log = ? AND leaf_index >= ? AND digest <> '' ORDER BY leaf_index LIMIT 100
 _EARLIER: Final = """
 SELECT log, decided FROM ledger_reading JOIN accepted_logs USING (log) WHERE log <> ? AND accepted > 0 ORDER BY accepted
 """
+_LAST_ACCEPTED: Final = """
+SELECT leaf FROM changes WHERE log = (SELECT log FROM accepted_logs WHERE accepted > 0 ORDER BY accepted DESC LIMIT 1)
+ORDER BY leaf_index LIMIT 2048 OFFSET ?
+"""
+_DECIDED_COUNTS: Final = (
+    "SELECT count(*) FROM changes JOIN ledger_reading USING (log) WHERE leaf_index < decided GROUP BY log"
+)
 _CARRIED: Final = """
 SELECT max(own.leaf_index) FROM changes AS own JOIN changes AS earlier USING (history)
 WHERE own.log = ? AND earlier.log = ? AND earlier.leaf_index < ?
@@ -125,7 +129,7 @@ class Changes:
         if tag in self._unused:
             return None
         for digest, means, index, sha256 in self._keystore.select(_TOPIC, self._log, tag, size):
-            return InForce(str(digest), str(means), number(index), partial(self.content, str(sha256)))
+            return InForce(str(digest), str(means), number(index), partial(self.content_of_leaf, str(sha256)))
         if size == MAX_INTEGER:
             self._unused[tag] = None
         return None
@@ -195,10 +199,17 @@ class Changes:
         # A fork can have the same roster after other changes, so its digest would not be enough.
         return Decided(self.before(roster.index + 1)[0], custodian.fingerprint)
 
-    def leaves(self, log: str, first: int) -> list[bytes]:
-        """Some change leaves of any log that this custodian has read, after the ``first`` ones."""
-        query = "SELECT leaf FROM changes WHERE log = ? ORDER BY leaf_index LIMIT 2048 OFFSET ?"
-        return [blob(leaf) for (leaf,) in self._keystore.select(query, log, first)]
+    def leaves(self, first: int) -> list[bytes]:
+        """Some change leaves of the last log that this custodian has accepted, after the ``first`` ones."""
+        return [blob(leaf) for (leaf,) in self._keystore.select(_LAST_ACCEPTED, first)]
+
+    def decided_count(self) -> int:
+        """How many of :meth:`leaves` were decided, in that log or an earlier one."""
+        return max((number(count) for (count,) in self._keystore.select(_DECIDED_COUNTS)), default=0)
+
+    def has_earlier_decisions(self) -> bool:
+        """Whether this log begins with the decided changes of each earlier one. The last may have decided none."""
+        return all(self.knows(log.before(decided)[0]) for log, decided in self._earlier_logs)
 
     def states_of(self, tags: Iterable[str]) -> tuple[TopicState, ...]:
         size = self.stated_size
@@ -234,20 +245,13 @@ class Changes:
         rows = self._keystore.select(_EARLIER, self._log)
         return [(Changes(self._keystore, str(log), self.cluster_id), number(decided)) for log, decided in rows]
 
-    def place_of(self, digest: str) -> Place | None:
-        """Where a valid change came first. A new log cannot move what an earlier one has decided."""
-        for position, (log, size) in enumerate(self.logs()):
-            if (index := log.index_of(digest)) is not None and index < size:
-                return position, index
-        return None
-
     def valid(self, kinds: Collection[str], first: int) -> Iterator[tuple[str, InForce]]:
         """The valid changes of these kinds from leaf ``first`` on, in order, each with its kind. Without ``means``."""
         while rows := self._keystore.select(_VALID, self._log, first):
             for index, leaf, digest, sha256 in rows:
                 first, kind = number(index) + 1, _kind_of(blob(leaf))
                 if kind in kinds:
-                    yield kind, InForce(str(digest), "", number(index), partial(self.content, str(sha256)))
+                    yield kind, InForce(str(digest), "", number(index), partial(self.content_of_leaf, str(sha256)))
 
     @property
     def keys_followed(self) -> int:
@@ -271,13 +275,17 @@ class Changes:
         return history == NO_HISTORY or bool(self._keystore.select(query, self._log, history, size))
 
     def content(self, digest: str) -> bytes:
-        """An envelope, by its own digest or by that of a valid change's payload. Raises ``NOT_FOUND``."""
-        by_payload = "SELECT content_sha256 FROM changes WHERE log = ? AND digest = ?"
-        query = f"SELECT content FROM change_contents WHERE sha256 = ? OR sha256 IN ({by_payload})"  # noqa: S608
-        for (content,) in self._keystore.select(query, digest, self._log, digest):
-            if isinstance(content, bytes) and digest:
-                return content
-        raise StateError(Reason.NOT_FOUND, "this custodian has no such change", actual=ascii(digest[:64]))
+        """An envelope, by the digest of a valid change's payload, or else by its own. Raises ``NOT_FOUND``."""
+        # A void content can be the bare payload of a valid one.
+        query = "SELECT content_sha256 FROM changes WHERE log = ? AND digest = ?"
+        rows = self._keystore.select(query, self._log, digest) if digest else ()
+        return self.content_of_leaf(str(rows[0][0]) if rows else digest)
+
+    def content_of_leaf(self, sha256: str) -> bytes:
+        """The content with exactly this digest. Raises ``NOT_FOUND``."""
+        for (content,) in self._keystore.select("SELECT content FROM change_contents WHERE sha256 = ?", sha256):
+            return blob(content)
+        raise StateError(Reason.NOT_FOUND, "this custodian has no such change", actual=ascii(sha256[:64]))
 
     # -- reading -------------------------------------------------------------------------------------------------------
 

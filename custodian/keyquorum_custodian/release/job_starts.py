@@ -6,7 +6,7 @@ could write a false one. Therefore the leaf's index must also be below the ledge
 period. A quorum's cosignatures prove that size, and this custodian stores it when it learns it.
 
 A service can outlast its log. It also began in time if its owner listed it before the next epoch's certificate entered
-the ledger. A custodian keeps the order that it first saw decided. A new or restored one reads it in the continued log.
+the ledger.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class JobStarts:
 
     def __init__(self, keystore: Keystore, epochs: Epochs, witness: Witness, changes: Changes) -> None:
         self._changes = changes
-        self._retirements: dict[tuple[str, int], tuple[Changes, int]] = {}
+        self._retirements: dict[tuple[str, int], int] = {}
         self._keystore = keystore
         self._epochs = epochs
         self._witness = witness
@@ -125,30 +125,25 @@ class JobStarts:
         if signed.options.service is None or (retirement := self._retirement(epoch)) is None:
             return False
         topic = Topic(ServiceValue.KIND, signed.service.name, signed.owner_identity)
-        log, index = retirement
-        listing = log.at(topic.tag, index)
+        listing = self._changes.at(topic.tag, retirement)
         # An owner could list a new service under a retired epoch whose seeds were stolen.
         if listing is None or revocation_id(subject) not in ServiceValue.of(listing.content).ids:
             return False
         # After a continuation that lost the certificate, a late list could enter before it.
-        return log.before(listing.index + 1)[1] <= deadline
+        return self._changes.before(listing.index + 1)[1] <= deadline
 
-    def _retirement(self, epoch: HeldEpoch) -> tuple[Changes, int] | None:
-        """The first log that decided the certificate that retired the epoch, and its index there. None if none did."""
+    def _retirement(self, epoch: HeldEpoch) -> int | None:
+        """The leaf of the decided certificate that retired the epoch."""
         where, tag = (epoch.key_id, epoch.epoch), key_topic(epoch.key_id).tag
         if where in self._retirements:
             return self._retirements[where]
-        # A continuation could move a late list before the certificate.
-        for log, counted in self._changes.logs():
-            size = decided = log.decided_size if log is self._changes else counted
-            while (found := log.at(tag, size)) is not None and Span.parse(found.means).last > epoch.epoch:
-                # The epoch was retired before the ledger had any certificate of its key.
-                if Span.parse(found.means).first > epoch.epoch + 1:
-                    return None
-                size = found.index
-            if size < decided:
-                return self._retirements.setdefault(where, (log, size))
-        return None
+        size = decided = self._changes.stated_size
+        while (found := self._changes.at(tag, size)) is not None and Span.parse(found.means).last > epoch.epoch:
+            # The epoch was retired before the ledger had any certificate of its key.
+            if Span.parse(found.means).first > epoch.epoch + 1:
+                return None
+            size = found.index
+        return self._retirements.setdefault(where, size) if size < decided else None
 
     def _answered(self, job_id: str, deadline: int) -> bool:
         """Whether this custodian released the job's key to the owner or to a worker by ``deadline``."""

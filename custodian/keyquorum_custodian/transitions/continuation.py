@@ -2,6 +2,7 @@
 
 The coordinator writes a continuation alone, and the operators sign only its keys. Only custodians know what the old log
 had. So each one compares, and cosigns nothing until the new log agrees or its own operator approves the difference.
+No approval covers a change that this custodian knows to be decided.
 """
 
 from __future__ import annotations
@@ -38,6 +39,12 @@ WHERE log <> ? AND accepted > 0 ORDER BY accepted DESC
 """
 _ACCEPT: Final = "UPDATE accepted_logs SET accepted = 1 + (SELECT max(accepted) FROM accepted_logs) WHERE log = ?"
 _NAMED: Final = 20
+_DIFFERS: Final = "the new ledger does not continue what this custodian knows of the old one"
+_LACKS_DECIDED: Final = "it does not begin with the decided changes of the old ledger"
+_CONTINUE_AGAIN: Final = (
+    "No approval helps. If this lasts, keep this custodian in the roster, and have the coordinator's admin run:"
+    " keyquorum-coordinator ledger continue --anyway --from-custodians"
+)
 
 
 class NewLog:
@@ -81,13 +88,20 @@ class NewLog:
         self._keystore.change("UPDATE accepted_logs SET first_leaf = ? WHERE log = ?", leaf, self._changes.log)
 
     def require(self) -> None:
-        """Call this when every leaf is read. Raises ``LEDGER_ROLLBACK`` or ``LEDGER_UNWITNESSED`` while the operator
-        must approve a difference, and ``STORAGE``."""
+        """Call this when every leaf is read. Raises ``LEDGER_ROLLBACK`` or ``LEDGER_UNWITNESSED`` while the log lacks
+        decided changes or the operator must approve a difference, and ``STORAGE``."""
         if self.accepted or self.earlier is None:
             return
         ((first,),) = self._keystore.select("SELECT first_leaf FROM accepted_logs WHERE log = ?", self._changes.log)
         if first is None:
             raise RefusedError(Reason.LEDGER_UNWITNESSED, "this custodian has not read the new ledger's first leaf yet")
+        # Callers were told that these changes are in force. A new log needs the cosignature of every remaining
+        # custodian, so this refusal also protects those that have missed the decision.
+        if not self._changes.has_earlier_decisions():  # check
+            self._problems = [_LACKS_DECIDED]
+            self._requests.withdraw()
+            # Missing changes may still be on their way, so this is no alarm.
+            raise RefusedError(Reason.LEDGER_UNWITNESSED, _DIFFERS, actual=_LACKS_DECIDED, next_step=_CONTINUE_AGAIN)
         missing = [digest for _, digest in self._kept.lost()]
         end = self._compare_end(blob(first), self.earlier)
         self._problems = end + self._compare_changes(self.earlier, missing) + self._unread(self.earlier)
@@ -97,7 +111,7 @@ class NewLog:
             # An honest coordinator enters an alarm for the first reason. Missing changes may still be on their way.
             raise RefusedError(
                 Reason.LEDGER_ROLLBACK if end else Reason.LEDGER_UNWITNESSED,
-                "the new ledger does not continue what this custodian knows of the old one",
+                _DIFFERS,
                 actual="; ".join(self._problems[:2]),
                 next_step=f"This custodian's admin must decide: keyquorum-custodian approve {self._requests.open}",
                 details={"alarm": ROLLBACK, "evidence": evidence.hex()} if end else {},
@@ -107,6 +121,8 @@ class NewLog:
     def warnings(self) -> list[str]:
         if self.accepted or not self._problems:
             return self._kept.warnings()
+        if self._problems == [_LACKS_DECIDED]:
+            return [f"THE NEW LEDGER IS REFUSED: {_LACKS_DECIDED}. {_CONTINUE_AGAIN}"]
         return [
             f"THE NEW LEDGER IS REFUSED: {self._problems[0]}. This custodian cosigns and releases nothing until you"
             f" approve request {self._requests.open}; see docs/guides/coordinator/ledger.md."
@@ -131,10 +147,7 @@ class NewLog:
 
     def _compare_changes(self, earlier: Changes, missing: list[str]) -> list[str]:
         problems = []
-        # Callers were told that these changes are in force.
-        if not self._changes.knows(earlier.before(earlier.decided_size)[0]):  # check
-            problems.append("it does not begin with the decided changes of the old ledger")
-        # Another custodian may know that the later ones were decided too.
+        # A custodian that is lost may have known that these were decided.
         for digest in missing[:_NAMED]:
             topic = name_of(earlier.content(digest)).topic
             problems.append(f"it lacks a change of {f'{topic.kind} {topic.name}'.strip()}: {digest}")

@@ -1,4 +1,4 @@
-"""The restrictions that a custodian keeps after its admin has approved a new log that lacks their changes.
+"""The restrictions that a custodian keeps after its admin has approved a new log that lacks undecided changes.
 
 The custodian offers these changes to the new log. But the coordinator may not enter them, or they may be void there. So
 each restricts beside the log's own change of its topic, until the log supersedes it. A request needs both to allow it.

@@ -27,7 +27,7 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import Revocations
-from keyquorum_custodian.ledger.changes import Changes, Place
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.holders import Holder, RequestIdentities, holders_of
 from keyquorum_custodian.trust.owners import Owners
 
@@ -136,7 +136,7 @@ class Control:
             return
         for step, mark in self._steps_from(earlier):
             if step.by_operators:
-                self._require_recoverable(name, epoch, self._changes.place_of(mark.digest))
+                self._require_recoverable(name, epoch, self._changes.index_of(mark.digest))
             if step.heir_fingerprint == user.fingerprint:
                 return
         # Anyone could ask for another owner's data, or grant it.
@@ -160,10 +160,10 @@ class Control:
                 return
         given = [each.since for each in holders[1:]]
         # A list of members has no say about a name that another owner has inherited.
-        if not keeps_name and (inherited := self._changes.place_of(steps[-1][1].digest)) is not None:
+        if not keeps_name and (inherited := self._changes.index_of(steps[-1][1].digest)) is not None:
             given = [each for each in given if each < inherited]
         marks = *self._changes.restricting(recovered(name)), *(mark for step, mark in steps if step.by_operators)
-        for place in (*given[-1:], *(self._changes.place_of(each.digest) for each in marks)):
+        for place in (*given[-1:], *(self._changes.index_of(each.digest) for each in marks)):
             self._require_recoverable(name, epoch, place)
 
     def require_credible(self, transfer: Transfer) -> None:
@@ -209,7 +209,7 @@ class Control:
 
     def _holder_at(self, holders: Sequence[Holder], epoch: _Epoch) -> Holder:
         """The one that had the name when the epoch was made, or else the first one."""
-        made = self._changes.place_of(epoch.certificate_digest)
+        made = self._changes.index_of(epoch.certificate_digest)
         return next((each for each in reversed(holders) if made is not None and each.since < made), holders[0])
 
     def _has_stayed(self, name: str, steps: _Steps) -> bool:
@@ -222,7 +222,7 @@ class Control:
         """Whether each earlier holder of the name has signed one of these steps itself."""
         for signer in self.earlier(name):
             signed = self._changes.newest(transfer_topic(signer.fingerprint))
-            begun = None if signed is None else self._changes.place_of(signed.digest)
+            begun = None if signed is None else self._changes.index_of(signed.digest)
             if begun is None or begun < holders[0].since:  # this signer was in no list
                 return False
         # The list had each signer and the heir, so one more holder would be a stranger.
@@ -246,8 +246,8 @@ class Control:
                     next_step="It counts when a deciding set has. See who is missing with `keyquorum cluster status`.",
                 )
 
-    def _require_recoverable(self, name: str, epoch: _Epoch, given: Place | None) -> None:
-        made = self._changes.place_of(epoch.certificate_digest)
+    def _require_recoverable(self, name: str, epoch: _Epoch, given: int | None) -> None:
+        made = self._changes.index_of(epoch.certificate_digest)
         is_later = made is not None and given is not None and made > given  # the earlier identity has never used it
         # Operators could take any owner's data, also after they have changed the key's policy for that.
         if not epoch.policy.recoverable and not is_later:

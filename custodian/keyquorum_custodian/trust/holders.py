@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_custodian.ledger.changes import Changes, Place
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -60,24 +60,20 @@ class RequestIdentities:
 
 
 class Holder(NamedTuple):
-    """One identity has had the name from ``since`` on, by these requests."""
+    """One identity has had the name from leaf ``since`` on, by these requests."""
 
-    since: Place
+    since: int
     requests: frozenset[str]
 
 
 def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> list[Holder]:
     """The holders of a name in the lists of members, the first one first."""
-    marks: dict[str, tuple[Place, str]] = {}
-    # A new log could leave out the list of an earlier holder.
-    for number, (log, size) in enumerate(changes.logs()):
-        for mark in _marks(name, log, size):
-            marks.setdefault(mark.digest, ((number, mark.index), mark.means))
+    marks = _marks(name, changes)
     if len(marks) < 2:  # the usual case needs no file
-        return [Holder(since, frozenset({request})) for since, request in marks.values()]
-    found = [(since, request, identities.of(request)) for since, request in marks.values()]
+        return [Holder(mark.index, frozenset({mark.means})) for mark in marks]
+    found = [(mark.index, mark.means, identities.of(mark.means)) for mark in marks]
     # While an owner that was added by hand had the name here, operators could have listed a first holder of their own.
-    if (listed := changes.place_of(identities.by_hand(name))) is not None:
+    if (listed := changes.index_of(identities.by_hand(name))) is not None:
         found = found[max((index for index, each in enumerate(found) if each[0] <= listed), default=0) :]
     return [
         Holder(since, frozenset(request for _, request, other in found if other == who))
@@ -86,8 +82,8 @@ def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> li
     ]
 
 
-def _marks(name: str, log: Changes, size: int) -> list[InForce]:
-    found = list[InForce]()
+def _marks(name: str, log: Changes) -> list[InForce]:
+    found, size = list[InForce](), MAX_INTEGER
     while (mark := log.at(renamed(name).tag, size)) is not None:
         found.append(mark)
         size = mark.index

@@ -176,7 +176,9 @@ class ReadRequest(_message.Message):
     content: _builtins.str
     """Asks for the content of a change instead, by the digest of its envelope or of its payload."""
     changes: _builtins.bool
-    """Asks only for the change leaves, which a custodian keeps for ever. `first` then counts change leaves."""
+    """Asks for the change leaves of the last log that the custodian accepted, whatever `log` says. It keeps them for
+    ever. `first` then counts change leaves. With `content`: that digest is from a change leaf, so of no payload.
+    """
     def __init__(
         self,
         *,
@@ -199,7 +201,10 @@ class ReadResponse(_message.Message):
 
     LEAVES_FIELD_NUMBER: _builtins.int
     CONTENT_FIELD_NUMBER: _builtins.int
+    DECIDED_FIELD_NUMBER: _builtins.int
     content: _builtins.bytes
+    decided: _builtins.int
+    """With `changes`: how many change leaves, from the very first, the custodian knows to be decided."""
     @_builtins.property
     def leaves(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
@@ -207,10 +212,11 @@ class ReadResponse(_message.Message):
         *,
         leaves: _abc.Iterable[_builtins.bytes] | None = ...,
         content: _builtins.bytes = ...,
+        decided: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "leaves", b"leaves"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "decided", b"decided", "leaves", b"leaves"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,6 +14,7 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.transitions.kept import Kept
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster, older, scene
 from tests.integration.coordinator.test_restored_coordinator import Database, continue_log, make_engine
@@ -70,8 +71,10 @@ async def lose_a_notice(scene, monkeypatch, backup):
     scene.running = await Running.again(config, committee)
     said = DataNotice("demo", "key-1", 1, "alice", 1000 * int(committee.clock()), REGISTER, ("ab" * 32,))
     value = Notice(owner="alice", identity=owner.public, notice=said)
-    assert await scene.running.server.changes.settle(owners_change(committee, owner, value, replaces=""))
-    await scene.running.stop()
+    with monkeypatch.context() as patch:
+        patch.setattr(Reader, "settle", lambda _: None)  # no custodian learns that it is decided
+        await scene.running.server.changes.enter(owners_change(committee, owner, value, replaces=""))
+        await scene.running.stop()
     shutil.rmtree(config.directory)
     shutil.copytree(backup, config.directory)
     jobs = Database(make_engine(config.database_url))

@@ -3,10 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from types import SimpleNamespace
-
-import pytest
 
 from keyquorum_coordinator.board.hosting import _Delivery
 from keyquorum_coordinator.jobs.policy import install_document
@@ -16,8 +13,6 @@ from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from tests.adversarial.ledger import test_hidden_changes as hidden
 from tests.adversarial.ledger.test_hidden_changes import agree, key_of, owners_at
 from tests.adversarial.promises import test_status_agrees as status
-from tests.support.scenes.outlook import DAY
-from tests.support.scenes.transitions import approve, continue_log, vouch
 
 founded, scene, world = hidden.founded, hidden.scene, status.world
 
@@ -88,26 +83,3 @@ def test_a_list_whose_predecessor_the_board_missed_counts_once_it_is_decided(sce
     assert "owner mallory" in scene.board.members()
     hand_over(scene, later)
     assert "owner mallory" not in scene.board.members()
-
-
-@pytest.mark.parametrize("same_name", [False, True])
-def test_a_new_log_cannot_move_a_late_service_before_the_rotation(world, monkeypatch, same_name):
-    old, retired, then = world.committee.ledger, world.to, int(world.clock())
-    early = world.add_service()
-    world.rotate()
-    certificate, world.epoch, world.to = max(old.contents), 1, retired
-    world.wait(world.clock.now + DAY // 4)
-    monkeypatch.setattr(old, "enter", partial(old.enter, at=then))  # the coordinator holds the ledger's time still
-    if same_name:
-        world.things.clear()
-    late = world.add_service()
-    assert not world.attempt(late)
-    order = [*(each for each in old.contents if each != certificate), certificate]
-    continue_log(world.committee, old.checkpoint().checkpoint, order)
-    vouch(world.committee)
-    for node in world.nodes.values():
-        approve(node, "continuation")
-    assert not vouch(world.committee)
-    world.wait(world.clock.now)
-    early.first = late.first = 0
-    assert [len(world.attempt(each)) for each in (early, late)] == [0 if same_name else 3, 0]

@@ -23,7 +23,7 @@ from tests.support.custodian import save_keys
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.restoring import wreck_and_restore
-from tests.support.scenes.transitions import DAY, continue_log, vouch
+from tests.support.scenes.transitions import DAY, continue_log, vouch, withhold_decisions
 
 FILE, SLOTS = ("ab" * 32,), (slots_file("alice", "secrets"),)
 
@@ -156,7 +156,8 @@ def test_a_postponement_that_was_only_read_stops_an_erasure_in_a_new_log(committ
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
     committee.clock.now += 31 * DAY
     erasure, changes = merge(list(by_policy(committee).propose().consents.values())), list(committee.ledger.contents)
-    only_read(committee, notice(committee, POSTPONE))
+    withhold_decisions(committee)
+    enter(committee, notice(committee, POSTPONE))
     continue_with(committee, changes)
     enter(committee, erasure)
     assert {epochs(committee, name)[0] for name in committee.ids} == {(1, "retired")}
@@ -220,6 +221,7 @@ def test_a_date_is_not_shortened_before_that_is_decided(committee):
 def test_a_cancelled_release_does_not_take_effect_in_a_log_without_the_cancellation(committee):
     tell(committee, REGISTER, SLOTS)
     tell(committee, DEREGISTER, SLOTS, ahead=999 * DAY, ends=False)
+    withhold_decisions(committee)
     words, changes = waited(committee), list(committee.ledger.contents)
     tell(committee, REGISTER, SLOTS)
     continue_with(committee, changes)
@@ -239,6 +241,7 @@ def test_a_former_member_releases_no_epoch_in_a_log_that_still_lists_it(committe
     who, rights = {"owner": "alice", "identity": owner.public}, {"actions": (STORE,), "nonce": "ab" * 16}
     member = Delegation(name="bob", fingerprint=bob.public.fingerprint, not_after=committee.clock.now + DAY, **rights)
     enter(committee, owners_change(committee, owner, Delegations(**who, delegations=(member,))), notice(committee))
+    withhold_decisions(committee)
     changes, ended = list(committee.ledger.contents), member.id if lost == "a withdrawal" else "cd" * 16
     value = Delegations(**who) if lost == "a removal" else Withdrawal(**who, ends=(ended,))
     enter(committee, owners_change(committee, owner, value))

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 from prometheus_client import CollectorRegistry
 
-from keyquorum_coordinator.ledger.restoring.lost_log import in_order
 from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
 from keyquorum_core.changes.owners import CipherValue, DataSetValue, ListedGrant, Withdrawal, ended, withdrawn
@@ -45,6 +44,7 @@ from tests.support.scenes.transitions import (
     next_roster,
     serving,
     vouch,
+    withhold_decisions,
 )
 from tests.support.vendors.vendor_services import appoint
 
@@ -167,6 +167,7 @@ def test_a_second_continuation_does_not_replace_the_approval_for_a_lost_custodia
 def test_a_continuation_that_drops_a_revocation_does_not_undo_it_even_with_approval(committee):
     owner, held = committee.owner.identity.public, withdrawal(committee, service="api")
     committee.clock.now += 10
+    withhold_decisions(committee)
     change = revoke(committee)
     revoked_at = committee.nodes["ch-1"].changes.newest(withdrawn(owner, "api")).means
     continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
@@ -187,6 +188,7 @@ def test_a_continuation_that_drops_a_revocation_does_not_undo_it_even_with_appro
 
 
 def test_a_kept_withdrawal_does_not_hide_a_later_one_from_before_the_approval(committee):
+    withhold_decisions(committee)
     revoke(committee)
     committee.clock.now += 10
     later, signed_at = withdrawal(committee, service="api"), committee.clock.now
@@ -203,6 +205,7 @@ def test_a_kept_withdrawal_does_not_hide_a_later_one_from_before_the_approval(co
 def test_a_change_that_a_kept_one_hides_is_named_before_it_is_decided(committee):
     earlier = withdrawal(committee, service="api")
     committee.clock.now += 10
+    withhold_decisions(committee)
     revoke(committee)
     continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
     committee.ledger.enter(earlier)
@@ -215,6 +218,7 @@ def test_a_change_that_a_kept_one_hides_is_named_before_it_is_decided(committee)
 def raise_the_oldest_epoch_twice(committee):
     owner = committee.owner
     about = {"owner": owner.name, "identity": owner.identity.public, "key_id": "key-1", "name": "cards"}
+    withhold_decisions(committee)
     for oldest in (2, 3):
         value = CipherValue(**about, oldest=oldest)
         committee.ledger.enter(owners_change(committee, owner.identity, value))
@@ -237,32 +241,35 @@ def test_statements_name_a_value_that_was_left_out(committee):
     assert statements.is_left_out(value.topic)
 
 
-def leave_out_last_change(committee):
+def leave_out_last_change(committee, **how):
     contents = committee.ledger.contents
     *others, _ = (index for index, each in contents.items() if name_of(each).topic != ROSTER)
     rosters = [index for index, each in contents.items() if name_of(each).topic == ROSTER]
-    lose_changes_after(committee, sorted([*others, *rosters]))
+    lose_changes_after(committee, sorted([*others, *rosters]), **how)
 
 
 @pytest.mark.parametrize("second", ["older", "later"])
 def test_a_second_continuation_keeps_the_later_of_two_lost_withdrawals(committee, second):
     older = withdrawal(committee, service="api")
     committee.clock.now += 10
+    withhold_decisions(committee)
     revoke(committee)
     leave_out_last_change(committee)
     if second == "later":
         committee.clock.now += 10
+    withhold_decisions(committee)
     committee.ledger.enter(older if second == "older" else withdrawal(committee, service="api"))
     vouch(committee)
     leave_out_last_change(committee)
     mark = withdrawn(committee.owner.identity.public, "api")
-    assert {node.changes.newest(mark).means for node in committee.nodes.values()} == {str(committee.clock.now)}
+    for node in committee.nodes.values():
+        assert max(int(each.means) for each in node.changes.restricting(mark)) == committee.clock.now
 
 
 def test_a_second_continuation_does_not_exchange_a_kept_value_for_the_one_before(committee):
     value = raise_the_oldest_epoch_twice(committee)
-    for _ in range(2):
-        leave_out_last_change(committee)
+    for decided in (False, True):
+        leave_out_last_change(committee, decided=decided)
         assert ask(committee, [value.topic]).latest(value.topic).means == "3"
 
 
@@ -273,7 +280,10 @@ def test_a_second_continuation_does_not_bring_back_a_kept_value_that_its_signer_
     in_log = ask(committee, [value.topic]).newest(value.topic).digest
     committee.ledger.enter(owners_change(committee, committee.owner.identity, value, replaces=in_log))
     vouch(committee)
-    leave_out_last_change(committee)
+    continue_log(committee, last(committee.ledger), committee.ledger.contents)
+    assert not vouch(committee, ["ch-1"])
+    assert [each.means for each in committee.nodes["ch-1"].changes.restricting(value.topic)] == ["1"]
+    vouch(committee)
     assert ask(committee, [value.topic]).latest(value.topic).means == "1"
 
 
@@ -285,8 +295,10 @@ def signs(committee, value):
     vouch(committee)
 
 
-def lose_changes_after(committee, earlier):
+def lose_changes_after(committee, earlier, *, decided=True):
     continue_log(committee, last(committee.ledger), earlier)
+    if not decided:
+        withhold_decisions(committee)
     vouch(committee)
     for node in committee.nodes.values():
         approve(node, "continuation")
@@ -304,6 +316,7 @@ def granting(committee, digest, *ids):
 
 
 def test_the_warning_ends_with_a_repeated_push_although_its_marks_are_other_ones(committee):
+    withhold_decisions(committee)
     earlier = dict(committee.ledger.contents)
     signs(committee, granting(committee, "aa", GRANT))
     signs(committee, granting(committee, "aa"))
@@ -316,6 +329,7 @@ def test_the_warning_ends_with_a_repeated_push_although_its_marks_are_other_ones
 
 def test_the_warning_stays_while_the_new_log_lists_a_grant_that_a_lost_change_has_ended(committee):
     signs(committee, value := granting(committee, "aa", GRANT))
+    withhold_decisions(committee)
     earlier = dict(committee.ledger.contents)
     signs(committee, granting(committee, "aa"))
     lose_changes_after(committee, earlier)
@@ -329,6 +343,7 @@ def test_the_warning_stays_while_the_new_log_lists_a_grant_that_a_lost_change_ha
 def test_the_warning_about_a_lost_approval_ends_with_its_request_but_not_that_about_a_refusal(committee, refusal):
     owner, earlier = committee.owner, dict(committee.ledger.contents)
     about = {"request": "ab" * 32, "scope": "cd" * 32, "reason": "why", "not_after": committee.clock.now + 100}
+    withhold_decisions(committee)
     signs(committee, Approval(owner=owner.name, identity=owner.identity.public, refusal=refusal, **about))
     lose_changes_after(committee, earlier)
     assert warns(committee)
@@ -345,11 +360,12 @@ def revocations(committee, job):
     return sign_bulletin(change, [committee.operator.identity])
 
 
-@pytest.mark.parametrize("decided", [True, False])
-def test_a_kept_list_of_revocations_and_the_one_of_the_new_log_both_apply(committee, decided):
+@pytest.mark.parametrize("cosigned", [True, False])
+def test_a_kept_list_of_revocations_and_the_one_of_the_new_log_both_apply(committee, cosigned):
     lost, other = "a" * 26, "b" * 26
+    withhold_decisions(committee)
     committee.ledger.enter(revocations(committee, lost))
-    if decided:
+    if cosigned:
         vouch(committee)
     else:
         for node in committee.nodes.values():
@@ -366,6 +382,7 @@ def test_the_highest_collateral_signer_counts_whether_it_is_kept_or_in_the_new_l
     operators, place = [committee.operator.identity], {"cluster": "demo", "cluster_id": committee.roster.cluster_id}
     made = (appoint(Identity.generate(), operators, committee.clock.now, version=each) for each in versions)
     lost, other = (sign_bulletin(replace(peek_bulletin(each), **place), operators) for each in made)
+    withhold_decisions(committee)
     committee.ledger.enter(lost)
     vouch(committee)
     leave_out_last_change(committee)
@@ -395,12 +412,14 @@ def test_a_kept_list_of_delegations_does_not_hide_the_removal_of_a_member(commit
 
     committee.ledger.enter(first := owners_change(committee, team, value))
     vouch(committee)
+    withhold_decisions(committee)
     removes = owners_change(committee, team, replace(value, delegations=()))
     committee.ledger.enter(owners_change(committee, team, value))
     vouch(committee)
     leave_out_last_change(committee)
     require()
     assert peek_bulletin(removes).replaces == name_of(first).digest
+    withhold_decisions(committee)
     committee.ledger.enter(removes)
     if removal == "undecided":
         vouch(committee, ["ch-1"], [])
@@ -414,6 +433,7 @@ def test_a_kept_mark_of_a_replaced_approval_does_not_hide_its_refusal(committee)
     owner, now, asker = committee.owner, committee.clock.now, Asker("bob", "", Identity.generate().public)
     about = {"owner": owner.name, "identity": owner.identity.public, "request": "11" * 32}
     first = Approval(**about, scope=asker.for_document("ab" * 32), reason="audit", not_after=now + DAY)
+    withhold_decisions(committee)
     for each in (first, replace(first, request="22" * 32)):
         committee.ledger.enter(owners_change(committee, owner.identity, each))
         vouch(committee)
@@ -496,6 +516,7 @@ def test_a_custodian_that_follows_first_does_not_count_runs_again(tmp_path):
 
 def test_a_custodian_offers_its_old_revocations_again_if_a_new_log_has_made_them_void(committee):
     owner, node = committee.owner, committee.nodes["ch-1"]
+    withhold_decisions(committee)
     for grant in ("cd" * 16, GRANT):
         node.gate.revoked_grants.add(GrantRevocation("demo", owner.name, grant).sign(owner.identity), 1)
         enter_offers(committee, "ch-1")
@@ -536,15 +557,6 @@ def test_a_change_that_only_one_custodian_has_read_must_be_in_the_new_log(commit
     assert any("lacks a change" in each for each in asked(committee.nodes["ch-1"], "continuation")[0].difference)
 
 
-def test_decided_changes_keep_their_order(committee):
-    revoke(committee)
-    committee.ledger.enter(withdrawal(committee, service="other"))
-    vouch(committee)
-    *first, one, two = committee.ledger.contents
-    continue_log(committee, last(committee.ledger), [*first, two, one])
-    assert set(vouch(committee)) == set(committee.ids)
-
-
 def test_only_all_remaining_custodians_decide_a_continuation(tmp_path):
     committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
     let_ledger_decide(committee)
@@ -558,30 +570,3 @@ def test_only_all_remaining_custodians_decide_a_continuation(tmp_path):
     vouch(committee)
     assert serving(committee) == knowing_decided(committee, committee.roster_envelope) == set(committee.ids)
     committee.close()
-
-
-def test_only_the_admins_protect_a_change_that_one_honest_custodian_has_missed(tmp_path):
-    """This is a stated limit: after the approvals, that custodian and the two corrupt ones are a quorum."""
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
-    corrupt, knowing, honest = committee.ids[:2], committee.ids[2:4], committee.ids[2:]
-    end, before = last(committee.ledger), dict(committee.ledger.contents)
-    committee.ledger.enter(change := withdrawal(committee, ends=(GRANT,)))
-    vouch(committee, knowing, corrupt)
-    assert knowing_decided(committee, change) == set(knowing)
-    continue_log(committee, end, before)
-    committee.clock.now += DAY + 1
-    assert set(vouch(committee, honest, corrupt)) == set(knowing)
-    assert not serving(committee, honest)
-    for name in knowing:
-        approve(committee.nodes[name], "continuation")
-    vouch(committee, honest, corrupt)
-    assert serving(committee, honest) == set(honest)
-    mark = ended(committee.owner.identity.public, GRANT)
-    assert {name for name in honest if committee.nodes[name].changes.newest(mark)} == set(knowing)
-    committee.close()
-
-
-def test_the_order_of_most_custodians_comes_first_and_nothing_is_left_out():
-    a, b, c, x = b"a", b"b", b"c", b"x"
-    assert in_order([[x, a], [a, b, c], [a, b], [a]]) == [a, b, c, x]

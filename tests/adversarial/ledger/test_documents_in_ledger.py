@@ -24,7 +24,7 @@ from tests.support import ceremonies
 from tests.support.custodian import build_committee
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import changes, gate
-from tests.support.scenes.transitions import next_roster, vouch
+from tests.support.scenes.transitions import next_roster, vouch, withhold_decisions
 from tests.support.vendor import bulletin, inventory_json, reference_json
 
 DAY = 86400
@@ -183,6 +183,7 @@ def test_changes_of_hardware_restrict_before_their_review(cluster, kind, edit, r
 def keep_one_beside_another(cluster, lost, other):
     """Neither change is reviewed. A continuation leaves out the first, and the new log takes the second."""
     cluster.review.choose("review")
+    withhold_decisions(cluster.committee)
     cluster.enter(lost)
     leave_out_last_change(cluster.committee)
     cluster.node = cluster.committee.nodes["ch-1"]

@@ -34,7 +34,7 @@ from tests.adversarial.promises.test_epochs_in_the_ledger import (
 from tests.support import ceremonies
 from tests.support.ceremonies import Destroy, Make, certificate_of, refused
 from tests.support.scenes.changes import ask, enter, signed_statements
-from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch
+from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch, withhold_decisions
 
 __all__ = ["committee", "due"]
 
@@ -74,6 +74,7 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     earlier = certificate_of(committee, "key-1", number)[1]
     old, in_log = committee.ledger, earlier.digest
     changes = dict(old.contents)
+    withhold_decisions(committee)
     old.enter(Make.rotate(committee, "key-1").confirm().certificate)
     vouch(committee, ["ch-1"] if read_by == "one" else None)
     continue_log(committee, old.checkpoint().checkpoint, changes)
@@ -114,6 +115,7 @@ def test_an_imported_epoch_takes_no_new_work_if_its_successor_was_left_out(commi
     vouch(committee)
     imported, changes = certificate_of(committee, "key-1", 1)[1], dict(committee.ledger.contents)
     assert shown(committee, imported) == "active"
+    withhold_decisions(committee)
     committee.ledger.enter(Make.rotate(committee, "key-1").confirm().certificate)
     vouch(committee)
     continue_with(committee, changes)
@@ -122,6 +124,7 @@ def test_an_imported_epoch_takes_no_new_work_if_its_successor_was_left_out(commi
 
 def test_the_certificate_of_a_ceremony_that_was_given_up_does_not_replace_a_later_epoch(committee):
     log, changes = committee.ledger, dict(committee.ledger.contents)
+    withhold_decisions(committee)
     given_up = Make.rotate(committee, "key-1").confirm()
     enter(committee, cancellation(committee, given_up.id))
     for node in committee.nodes.values():
@@ -137,20 +140,16 @@ def test_the_certificate_of_a_ceremony_that_was_given_up_does_not_replace_a_late
 def test_an_epoch_takes_no_new_work_if_its_erasure_was_left_out(committee):
     certificate = Make.rotate(committee, "key-1").confirm().certificate
     enter(committee, certificate)
+    withhold_decisions(committee)
     enter(committee, merge(list(Destroy(committee, "key-1", 2).approve().propose().consents.values())))
-    assert shown(committee, peek_certificate(certificate)) == "destroyed"
     continue_with(committee, list(committee.ledger.contents)[:-1])
-    assert shown(committee, peek_certificate(certificate)) == "unconfirmed"
-    committee.clock.now += 10
-    committee.ledger.enter(late := notice(committee, epoch=2))
-    vouch(committee)
-    assert is_valid(committee, late)
     assert shown(committee, peek_certificate(certificate)) == "unconfirmed"
 
 
 @pytest.mark.parametrize("registers", [True, False])
 def test_a_consent_to_an_erasure_does_not_name_a_notice_that_was_left_out(due, registers):
     """The coordinator could enter that notice after a later one, so that the erasure seems to follow both."""
+    withhold_decisions(due)
     enter(due, lost := notice(due, DEREGISTER))
     continue_with(due, list(due.ledger.contents)[:-1])
     erasure = merge(list(by_policy(due).propose().consents.values()))
@@ -163,6 +162,7 @@ def test_a_consent_to_an_erasure_does_not_name_a_notice_that_was_left_out(due, r
 
 def test_a_custodian_lists_an_imported_epoch_that_it_lacks_if_the_import_was_left_out(committee):
     changes = dict(committee.ledger.contents)
+    withhold_decisions(committee)
     enter_offers(committee, *committee.ids)
     vouch(committee)
     continue_with(committee, changes)
@@ -175,6 +175,7 @@ def test_a_custodian_takes_its_consent_back_again_if_its_kept_cancellation_is_no
     """A custodian offers only what the last log has lost."""
     destroy, changes = Destroy(committee, "key-1", 1).approve().propose(), dict(committee.ledger.contents)
     committee.nodes["ch-1"].ceremonies.cancel(destroy.id)
+    withhold_decisions(committee)
     enter(committee, *committee.nodes["ch-1"].consents.offers())
     continue_with(committee, changes)
     continue_with(committee, committee.ledger.contents)
@@ -187,6 +188,7 @@ def test_a_custodian_takes_its_consent_back_again_if_its_kept_cancellation_is_no
 
 def test_the_warning_about_a_lost_certificate_ends_with_a_later_epoch(committee):
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+    withhold_decisions(committee)
     in_log, changes = certificate_of(committee, "key-1", 2)[1].digest, dict(committee.ledger.contents)
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
     continue_with(committee, changes)
@@ -204,6 +206,7 @@ def test_the_warning_about_a_lost_certificate_ends_with_a_later_epoch(committee)
 def test_consents_from_before_a_notice_that_was_left_out_erase_nothing_that_it_keeps(due, change, place):
     first, old = certificate_of(due, "key-1", 1)[1], due.ledger
     erasure, changes = merge(list(by_policy(due).propose().consents.values())), list(old.contents)
+    withhold_decisions(due)
     enter(due, notice(due, change), erasure)
     assert not is_valid(due, erasure)
     if place == "before the new roster":
@@ -225,16 +228,21 @@ def test_a_release_that_the_new_log_repeats_does_not_undo_a_registration_that_wa
     due.clock.now += 100  # another machine of the owner, whose clock is ahead
     release = notice(due, DEREGISTER)
     due.clock.now -= 100
-    enter(due, release, notice(due))
+    enter(due, release)
+    withhold_decisions(due)
+    enter(due, notice(due))
     continue_with(due, list(due.ledger.contents)[:-1])
     assert all(dependents(node.keystore, "key-1", 1) for node in due.nodes.values())
     refused(Reason.STATE, by_policy(due).propose_one, "ch-1")
 
 
 @pytest.mark.parametrize("how", ["in a new log", "between two new logs"])
-def test_consents_from_before_a_notice_erase_nothing_if_the_notices_change_places(due, how):
+def test_consents_from_before_a_notice_erase_nothing_if_the_notices_change_places(due, how, monkeypatch):
+    withhold_decisions(due)
     enter(due, release := notice(due, DEREGISTER))
-    erasure = merge(list(by_policy(due).propose().consents.values()))
+    with monkeypatch.context() as patch:  # their keys stand in for lost custodians, which saw the release decided
+        patch.setattr("keyquorum_custodian.ceremonies.destroy.Destroying._check_unneeded", lambda *_: None)
+        erasure = merge(list(by_policy(due).propose().consents.values()))
     enter(due, registration := notice(due))
     *changes, first, second = due.ledger.contents
     if how == "in a new log":

@@ -8,7 +8,7 @@ from keyquorum_core.changes.owners import CipherValue, Withdrawal
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
 from tests.support.scenes.slots import logged, slot_request
-from tests.support.scenes.transitions import DAY, approve, continue_log, vouch
+from tests.support.scenes.transitions import DAY, approve, continue_log, vouch, withhold_decisions
 from tests.unit.gate.test_service_gate import Scene
 
 
@@ -36,6 +36,7 @@ def keep_in_a_fork(committee, change):
 
 
 def leave_out(committee, change):
+    withhold_decisions(committee)
     before = dict(committee.ledger.contents)
     enter(committee, change)
     continue_log(committee, committee.ledger.checkpoint().checkpoint, before)

@@ -49,6 +49,7 @@ from tests.support.data_sets import Scene as DataScene
 from tests.support.fakes.fake_issuer import SUBJECT, Issuer
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.transitions import withhold_decisions
 
 NOW = gate.START
 
@@ -425,6 +426,7 @@ def test_a_member_whose_end_a_continuation_has_left_out_releases_no_epoch(own, h
     enter(committee, lists_alice(own, "aa" * 32))
     own.delegate(own.person())
     enter(committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
+    withhold_decisions(committee)
     before, versions, joined = dict(committee.ledger.contents), dict(own.versions), file.read_bytes()
     enter(committee, ends_alice(own, how))
     continue_with(committee, before)

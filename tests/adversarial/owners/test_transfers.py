@@ -33,13 +33,13 @@ from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_custodian.trust.roster_files import install, read_next
 from tests.support.ceremonies import refused
-from tests.support.data_sets import SECRET, sealing_key_of
+from tests.support.data_sets import SECRET
 from tests.support.scenes import gate
 from tests.support.scenes.changes import acceptance, ask, enter, owners_change
 from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transfers import PERIOD, Scene
-from tests.support.scenes.transitions import asked, continue_log, enter_offers, vouch
+from tests.support.scenes.transitions import asked, continue_log, enter_offers, vouch, withhold_decisions
 from tests.support.vendor import MEASUREMENT
 
 
@@ -483,25 +483,6 @@ def test_an_honest_continuation_changes_no_ones_keys(scene):
     assert scene.asks(replace(scene.bob, name="dora"), key_id="key-3") == "ok"
 
 
-def test_a_new_log_cannot_make_an_epoch_later_than_a_transfer_or_a_new_holder(scene):
-    scene.member("aa")
-    scene.generate("key-3")
-    certificate = max(scene.committee.ledger.contents)
-    header = scene.sealed(to=sealing_key_of(scene.committee, "key-3"), name="notes")
-    puppet = scene.member("bb")
-    scene.transfer(by_operators=True)
-    scene.continues(*(each for each in scene.committee.ledger.contents if each != certificate), certificate)
-    assert (scene.asks(scene.heir, header), scene.asks(puppet, key_id="key-3")) == (Reason.POLICY, Reason.POLICY)
-
-
-def test_a_new_log_that_has_lost_a_certificate_takes_no_keys_from_their_holder(scene):
-    scene.member("aa")
-    dora = scene.member("bb")
-    scene.generate("key-3")
-    scene.continues(*list(scene.committee.ledger.contents)[:-1])
-    assert scene.asks(dora, key_id="key-3") == "ok"
-
-
 def test_the_status_knows_that_an_heir_counts_only_while_the_members_have_it(scene):
     scene.transfer(heir=scene.member("aa"))
     assert "members" in Judge(scene.node)._of_members(["hospital"])[1]
@@ -534,8 +515,9 @@ def complete_with_two_words(scene):
     """Returns the leaves of the changes before the words, and those of the words."""
     scene.announce()
     scene.passes(PERIOD)
+    withhold_decisions(scene.committee)
     enter(scene.committee, *scene.offers()[:2])
-    assert scene.asks(scene.heir, scene.header) == "ok"
+    assert scene.asks(scene.heir, scene.header) == Reason.LEDGER_UNWITNESSED
     *before, first, last = scene.committee.ledger.contents
     return before, first, last
 
@@ -564,9 +546,10 @@ def test_a_kept_transfer_gives_the_heir_nothing_if_its_last_word_enters_again(sc
 @pytest.mark.parametrize("complete", [True, False])
 def test_custodians_say_again_that_a_period_is_over_if_a_new_log_has_made_their_words_void(scene, complete):
     before = list(scene.committee.ledger.contents)
-    scene.announce()
+    scene.miss_decisions()
+    content = scene.announce()
     scene.passes(PERIOD)
-    words = scene.offers() if complete else scene.offers()[:1]
+    words = scene.words_for(content)[: 3 if complete else 1]
     enter(scene.committee, *words)
     transfer, accepted, *said = list(scene.committee.ledger.contents)[len(before) :]
     scene.continues(*before, *said, transfer, accepted)
@@ -579,6 +562,7 @@ def test_custodians_say_again_that_a_period_is_over_if_a_new_log_has_made_their_
 @pytest.mark.parametrize("heir", ["bob", "carol"])
 def test_an_owner_can_repeat_a_complete_transfer_that_a_new_log_lacks_but_only_to_the_same_heir(scene, heir):
     before, to = list(scene.committee.ledger.contents), scene.bob if heir == "bob" else scene.admit(heir)
+    scene.miss_decisions()
     scene.transfer()
     scene.continues(*before)
     value = Transfer("hospital", scene.hospital.identity.public, heir, to.identity.public.fingerprint)
@@ -594,6 +578,7 @@ def test_an_owner_can_repeat_a_complete_transfer_that_a_new_log_lacks_but_only_t
 def test_a_kept_mark_still_says_that_operators_have_given_a_name_away(scene):
     committee, before = scene.committee, list(scene.committee.ledger.contents)
     own = scene.announce(entered=False)
+    scene.miss_decisions()
     scene.transfer(by_operators=True)
     scene.continues(*before)
     scene.passes(10)
@@ -606,20 +591,23 @@ def test_a_kept_mark_still_says_that_operators_have_given_a_name_away(scene):
 
 def test_a_kept_transfer_does_not_let_the_retired_identity_release_its_heirs_files(scene):
     before, stolen = list(scene.committee.ledger.contents), scene.hospital.identity
+    scene.miss_decisions()
     scene.transfer()
     tell(scene, REGISTER, scene.bob.identity, scene.bob.identity)
     enter(scene.committee, scene.revocation(scene.hospital))
+    (registered,) = dependents(scene.node.keystore, "key-1", 1)
     scene.continues(*before)
     scene.passes(1)
     tell(scene, DEREGISTER, stolen, stolen)
     scene.passes(PERIOD)
     enter(scene.committee, *scene.offers())
-    assert [each.owner for each in dependents(scene.node.keystore, "key-1", 1)] == ["hospital"]
+    assert [each.owner for each in dependents(scene.node.keystore, "key-1", 1)] == [registered.owner]
 
 
 def test_custodians_count_no_period_whose_cancellation_a_new_log_lacks(scene):
     committee = scene.committee
     scene.announce()
+    withhold_decisions(committee)
     before = list(committee.ledger.contents)
     cancel = Transfer("hospital", scene.hospital.identity.public).change(committee.roster, int(committee.clock()))
     enter(committee, sign_bulletin(cancel, [scene.hospital.identity]))

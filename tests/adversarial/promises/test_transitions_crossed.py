@@ -30,6 +30,7 @@ from tests.support.scenes.transitions import (
     next_roster,
     serving,
     vouch,
+    withhold_decisions,
 )
 
 # ruff: noqa: F811
@@ -51,6 +52,7 @@ def test_a_continuation_that_leaves_a_custodian_with_the_witnesses_needs_approva
 
 
 def test_custodians_warn_until_the_new_log_has_what_they_keep(committee):
+    withhold_decisions(committee)
     revoke(committee)
     continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
     vouch(committee)

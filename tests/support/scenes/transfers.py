@@ -10,8 +10,10 @@ from keyquorum_core.changes.owners import (
     DataSetValue,
     ListedGrant,
 )
+from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
@@ -32,13 +34,15 @@ from tests.support.data_sets import Scene as DataScene
 from tests.support.data_sets import key_request, sealing_key_of
 from tests.support.scenes import gate
 from tests.support.scenes.changes import acceptance, enter, let_ledger_decide, owners_change, show
-from tests.support.scenes.transitions import approve, asked, continue_log, vouch
+from tests.support.scenes.transitions import approve, asked, continue_log, vouch, withhold_decisions
 
 PERIOD = 100
 
 
 class Scene(DataScene):
     """The hospital has data under ``key-1``, and under the recoverable ``key-2``. Bob is another owner."""
+
+    _missed = None
 
     def __init__(self, folder):
         super().__init__(folder, THREE, 2)
@@ -94,13 +98,26 @@ class Scene(DataScene):
             enter(self.committee, content, acceptance(self.committee, heir, content))
         return content
 
+    def miss_decisions(self):
+        """In this log, the custodians' keys count the periods, in place of others that see them decided."""
+        withhold_decisions(self.committee)
+        self._missed = self.committee.ledger
+
+    def words_for(self, content):
+        committee, digest = self.committee, name_of(content).digest
+        signers = [node.identity for node in committee.nodes.values()]
+        return [
+            Waited(digest, each.public.fingerprint).sign(each, committee.roster, int(committee.clock()))
+            for each in signers
+        ]
+
     def offers(self):
         return [each for node in self.committee.nodes.values() for each in node.waiting.offers()]
 
     def transfer(self, *given, **named):
-        self.announce(*given, **named)
+        content = self.announce(*given, **named)
         self.passes(PERIOD)
-        enter(self.committee, *self.offers())
+        enter(self.committee, *(self.words_for(content) if self._missed is self.committee.ledger else self.offers()))
 
     def order(self, kind, body):
         committee, before, now = self.committee, self.node.changes.newest(Topic(kind)), int(self.committee.clock())

@@ -62,6 +62,14 @@ def vouch(committee, honest=None, keys=(), log=None):
     return refused
 
 
+def withhold_decisions(committee):
+    """Until their restart, custodians read and cosign, but learn of no decision. A new log can lose only such changes.
+
+    This stands in for a coordinator that passes on too few cosignatures."""
+    for node in committee.nodes.values():
+        node.reader.settle = lambda: None
+
+
 def serving(committee, names=None):
     """The custodians for which enough others have vouched, so that they may release."""
     found = set()
@@ -97,7 +105,7 @@ def enter_offers(committee, *names):
         committee.ledger.enter(content)
 
 
-def continue_log(committee, last, changes, **roster):
+def continue_log(committee, last, changes, *, entered=True, **roster):
     """A new log that continues after the checkpoint ``last``, with the old log's ``changes``, by their indexes."""
     old = committee.ledger
     new = committee.ledger = MemoryLog(LogSigner.generate(f"{old.signer.origin}-2"), committee.clock, old.witnesses)
@@ -105,4 +113,4 @@ def continue_log(committee, last, changes, **roster):
     for index in changes:
         new.contents[new.size] = old.contents[index]
         new.append(old.tail(old.size).leaves[index])
-    next_roster(committee, log_key=new.signer.keys, entered=bool(committee.roster.cluster_id), **roster)
+    next_roster(committee, log_key=new.signer.keys, entered=entered and bool(committee.roster.cluster_id), **roster)

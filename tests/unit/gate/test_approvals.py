@@ -27,6 +27,7 @@ from tests.support.custodian import THREE, save_keys
 from tests.support.data_sets import Scene as DataScene
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.transitions import withhold_decisions
 
 OPEN = {"description": "x", "data_sets": True, "development_hardware": True}
 
@@ -172,6 +173,7 @@ def test_an_approval_stays_replaced_if_a_continuation_leaves_out_the_next_one(tm
     with closing(scene.committee) as committee:
         job, scope = scene.new_job()
         scene.approve("bob carol", scope)
+        withhold_decisions(committee)
         changes, later = list(committee.ledger.contents), {"request": "22" * 32}
         scene.approve("carol", scope, **later, not_after=gate.START + (5 if ended_by == "its date" else 50))
         if ended_by == "a refusal":
@@ -191,6 +193,7 @@ def test_an_approval_stays_replaced_if_both_enter_a_new_log_in_the_other_order(t
     with closing(scene.committee) as committee:
         job, scope = scene.new_job()
         scene.approve("bob", scope)
+        withhold_decisions(committee)
         changes, first = list(committee.ledger.contents), scene.decision("carol", scope)
         enter(committee, first, second := scene.decision("carol", scope, request="22" * 32, not_after=gate.START + 5))
         committee.clock.now += 5
@@ -209,6 +212,7 @@ def test_a_withheld_approval_stays_void_if_a_continuation_leaves_out_the_next_on
     with closing(scene.committee) as committee:
         job, scope = scene.new_job()
         scene.approve("bob", scope)
+        withhold_decisions(committee)
         changes, withheld = list(committee.ledger.contents), scene.decision("carol", scope)
         enter(committee, scene.decision("carol", scope, request="22" * 32, not_after=gate.START + 5))
         committee.clock.now += 5

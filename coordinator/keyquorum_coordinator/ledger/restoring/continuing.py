@@ -22,6 +22,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig
 from keyquorum_coordinator.ledger.log import Entry, Log
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
+from keyquorum_coordinator.ledger.restoring.lost_log import with_request_ids
 from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest, read_newest
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log, stored_checkpoint
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, encode_log_key, load_log_key
@@ -64,14 +65,15 @@ def continue_log(
     database: str = "",
     checkpoint: bytes = b"",
     anyway: bool = False,
+    from_custodians: bool = False,
 ) -> Continued:
     """Create the new log, and name it in coordinator.toml as the last step. Blocking. The coordinator must not run.
 
     If this is interrupted, it can be called again. ``origin`` is the new log's name, by default the old one with the
     next number. ``database`` is needed if the old log is in PostgreSQL: each log has its own database. ``checkpoint``
     is a newer checkpoint of the old log, if the operator has one. Without ``anyway``, the old log must have lost
-    leaves: otherwise raises ``STATE``. Also raises :class:`MalformedError`, ``EXISTS``, ``STORAGE``, and as
-    :func:`open_checkpoint`.
+    leaves: otherwise raises ``STATE``. With ``from_custodians``, no change is copied from the old log. Also raises
+    :class:`MalformedError`, ``EXISTS``, ``STORAGE``, and as :func:`open_checkpoint`.
     """
     old = load_log_key(config.path(config.log_key))
     last = _last(config, old.keys, checkpoint, anyway=anyway)
@@ -98,7 +100,7 @@ def continue_log(
         # Only an interrupted call may go on. An earlier log with this name must stay as it is.
         elif not _continues(log, old.keys, last):
             raise _taken(key_file)
-        changes = _changes(config, jobs)
+        changes = [] if from_custodians else _changes(config, jobs)
         for start in range(0, len(changes), _BATCH):
             _add(log, changes[start : start + _BATCH])
         for batch in _submissions(config, jobs):
@@ -230,10 +232,10 @@ def _changes(config: CoordinatorConfig, jobs: Database) -> list[tuple[bytes, byt
     stored = jobs.run_read(lambda session: set(session.scalars(select(ChangeRow.content_sha256))))
     found = []
     for leaf in (each for each in _old_leaves(config) if _CHANGE in each):
-        if (sha256 := Change.parse(leaf).content_sha256) not in stored:
+        if Change.parse(leaf).content_sha256 not in stored:
             break
-        found.append((request_id(Change.TYPE, sha256), leaf))
-    return found
+        found.append(leaf)
+    return list(with_request_ids(found))
 
 
 def _releases(log: Log, jobs: Database) -> None:

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import takewhile
+from typing import Final, NamedTuple
 
 import grpc.aio
 
@@ -23,7 +24,7 @@ from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["enter_lost_changes", "in_order"]
+__all__ = ["Report", "enter_lost_changes", "in_order", "with_request_ids"]
 
 _ANSWER_SECONDS: Final = 10.0
 _MOST: Final = 1 << 21
@@ -33,55 +34,97 @@ _CONTINUATION: Final = f'"type":"{Continuation.TYPE}"'.encode()
 _log = logger()
 
 
+class Report(NamedTuple):
+    """The change leaves that a custodian has read, and how many of them it knows to be decided. NOT VERIFIED."""
+
+    leaves: Sequence[bytes]
+    decided: int
+
+
 async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Contents, now: int) -> None:
     """Call this before the roster is entered, because the old changes must come first. It may be repeated.
 
     Raises ``UNAVAILABLE`` until a quorum has answered, and as :meth:`Sequencer.append`."""
-    if not sequencer.latest.checkpoint.size or await contents.stored(fanout.roster.digest) is not None:
+    if not sequencer.latest.checkpoint.size:
         return
     (first,) = await sequencer.leaves(0, 1)
     if _CONTINUATION not in first:
         return
-    old, lists = Continuation.parse(first).keys_sha256, {}
+    roster = await contents.stored(fanout.roster.digest)
+    if roster is not None and await sequencer.find(request_id(Change.TYPE, roster.content_sha256)) is not None:
+        return
+    reports = {}
     with contextlib.suppress(TimeoutError):
         await fanout.ready(_ANSWER_SECONDS)
     for link in fanout.links.values():
         try:
-            lists[link.id] = await _changes_at(link, old, contents, now)
+            reports[link.id] = await _report_of(link, contents)
         except (grpc.aio.AioRpcError, KeyquorumError):
             _log.warning("ledger.no_old_changes", custodian=link.id)
-    if not fanout.quorum.is_qualified(lists):
+    if not fanout.quorum.is_qualified(reports):
         raise UnavailableError(Reason.UNAVAILABLE, "too few custodians have sent the old ledger's changes")
-    for leaf in in_order(list(lists.values())):
+    for name, leaf in in_order(list(_until_false_dates(reports, fanout, now))).items():
         try:
-            await sequencer.append(leaf, request_id(Change.TYPE, Change.parse(leaf).content_sha256))
+            await sequencer.append(leaf, name)
         except StateError as error:
             if error.reason is not Reason.EXISTS:
                 raise
 
 
-async def _changes_at(link: Link, log: str, contents: Contents, now: int) -> list[bytes]:
-    """The change leaves that a custodian has read in this log. Also stores the contents that the database lacks."""
-    leaves: list[bytes] = []
+async def _report_of(link: Link, contents: Contents) -> Report:
+    """Also stores the contents that the database lacks."""
+    leaves, decided = list[bytes](), 0
     while len(leaves) < _MOST:
-        request = pb.ReadRequest(log=log, first=len(leaves), changes=True)
-        found = (await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)).leaves
-        if not found:
+        request = pb.ReadRequest(first=len(leaves), changes=True)
+        answer = await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
+        if not answer.leaves:
             break
-        for change in map(Change.parse, found):
-            # One lying custodian could set the ledger's time far ahead, or stop all reading at a missing content.
-            if change.time > now + CLOCK_SKEW or await contents.find(change.content_sha256) is None:
+        for change in map(Change.parse, answer.leaves):
+            # One lying custodian could stop all reading at a missing content.
+            if await contents.find(change.content_sha256, of_leaf=True) is None:
                 raise RefusedError(Reason.LEAF, f"{link.id} reports a change that cannot be in the ledger")
-        leaves += found
-    return leaves
+        leaves += answer.leaves
+        decided = answer.decided
+    return Report(leaves, decided)
 
 
-def in_order(lists: Sequence[Sequence[bytes]]) -> list[bytes]:
-    """The leaves of all lists, each once. Where lists contradict each other, the order of the most comes first."""
-    found: list[bytes] = []
-    agreeing = list(lists)
-    while agreeing := [each for each in agreeing if len(each) > len(found)]:
-        leaf = Counter(each[len(found)] for each in agreeing).most_common(1)[0][0]
-        agreeing = [each for each in agreeing if each[len(found)] == leaf]
-        found.append(leaf)
-    return list(dict.fromkeys([*found, *(leaf for each in lists for leaf in each)]))
+def _until_false_dates(reports: Mapping[str, Report], fanout: Fanout, now: int) -> Iterator[Report]:
+    """Each report up to its first leaf from the future that no quorum has read."""
+    read = {name: set(report.leaves) for name, report in reports.items()}
+
+    def is_credible(leaf: bytes) -> bool:
+        if Change.parse(leaf).time <= now + CLOCK_SKEW:
+            return True
+        # One lying custodian could set the ledger's time far ahead.
+        return fanout.quorum.is_qualified({name for name in read if leaf in read[name]})
+
+    for report in reports.values():
+        yield Report(list(takewhile(is_credible, report.leaves)), report.decided)
+
+
+def in_order(reports: Sequence[Report]) -> dict[bytes, bytes]:
+    """The leaves of all reports, by their request ids. Where reports contradict each other, a decided leaf comes first,
+    because its custodian accepts nothing else. Among equals, the order of the most comes first."""
+    first: list[bytes] = []
+    agreeing = list(reports)
+    while agreeing := [each for each in agreeing if len(each.leaves) > len(first)]:
+        place = len(first)
+        read = Counter(each.leaves[place] for each in agreeing)
+        decided = [each.leaves[place] for each in agreeing if each.decided > place]
+        first.append(max(decided or read, key=read.__getitem__))
+        agreeing = [each for each in agreeing if each.leaves[place] == first[place]]
+    found = dict(with_request_ids(first))
+    for report in reports:
+        for name, leaf in with_request_ids(report.leaves):
+            found.setdefault(name, leaf)
+    return found
+
+
+def with_request_ids(leaves: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """A content usually enters once. But if the old log had it twice, the new one needs both for the same history."""
+    seen = Counter[str]()
+    for leaf in leaves:
+        sha256 = Change.parse(leaf).content_sha256
+        subject = (sha256, str(seen[sha256])) if seen[sha256] else (sha256,)
+        seen[sha256] += 1
+        yield request_id(Change.TYPE, *subject), leaf

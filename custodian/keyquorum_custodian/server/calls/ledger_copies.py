@@ -94,11 +94,13 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
         )
 
     async def Read(self, request: pb.ReadRequest, context: _Context) -> pb.ReadResponse:
+        changes = self._node.changes
         if request.content:
-            return pb.ReadResponse(content=self._node.changes.content(request.content))
+            find = changes.content_of_leaf if request.changes else changes.content
+            return pb.ReadResponse(content=find(request.content))
         first = min(request.first, MAX_SIZE)  # no larger number fits into the file's index
         if request.changes:
-            return pb.ReadResponse(leaves=self._node.changes.leaves(request.log, first))
+            return pb.ReadResponse(leaves=changes.leaves(first), decided=changes.decided_count())
         return pb.ReadResponse(leaves=await asyncio.to_thread(self._copies.read, request.log, first))
 
     async def State(self, request: Question, context: _Context) -> pb.SignedStatement:

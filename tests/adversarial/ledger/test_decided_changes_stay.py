@@ -1,0 +1,184 @@
+"""Promise: no continuation loses a change that a custodian knows to be decided, and an honest one is accepted."""
+
+import asyncio
+import hashlib
+import shutil
+from base64 import b64decode
+from dataclasses import replace
+from functools import partial
+from itertools import permutations
+from json import loads
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum_coordinator.config import load_config
+from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.restoring import continuing
+from keyquorum_coordinator.ledger.restoring.lost_log import Report, enter_lost_changes, in_order
+from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_core.changes.owners import ended
+from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.leaves.types import Change
+from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
+from keyquorum_custodian.transitions.requests import Requests
+from tests.adversarial.ceremonies.test_spared_epochs import settled
+from tests.adversarial.ledger.test_continuations import GRANT, committee, last, revoke, withdrawal
+from tests.adversarial.promises.test_keys_as_stated import next_roster, older, scene
+from tests.support.custodian import build_committee
+from tests.support.scenes.changes import let_ledger_decide
+from tests.support.scenes.transitions import DAY, FIVE, Clock, continue_log, knowing_decided, serving, vouch
+
+__all__ = ["committee", "older", "scene"]
+
+
+@pytest.fixture(autouse=True)
+def admins_approve_everything(monkeypatch):
+    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+
+
+def continue_honestly(committee, *rosters, **changes):
+    """The coordinator's own code fills a new log from the custodians, with an empty database."""
+    continue_log(committee, last(committee.ledger), [], entered=False, **changes)
+    log, database = committee.ledger, Database(make_engine(f"sqlite:///{committee.folder}/db"))
+    ChangeRow.__table__.create(database.engine)
+
+    async def read(node, request, **_):
+        return await LedgerCopiesService.Read(SimpleNamespace(_node=node), request, None)
+
+    async def append(leaf, _request_id):
+        (log.contents[log.size],) = await contents.of([leaf])
+        log.append(leaf)
+
+    links = {
+        name: SimpleNamespace(id=name, connected=True, ledger_copies=SimpleNamespace(Read=partial(read, node)))
+        for name, node in committee.nodes.items()
+    }
+    fanout = SimpleNamespace(
+        roster=committee.roster, quorum=committee.roster.quorum_of(), links=links, ready=AsyncMock()
+    )
+    contents = Contents(database, fanout, committee.clock)
+    sequencer = SimpleNamespace(latest=log.checkpoint(), leaves=AsyncMock(return_value=log._leaves[:1]), append=append)
+    asyncio.run(enter_lost_changes(sequencer, fanout, contents, committee.clock.now))
+    database.close()
+    for each in (*rosters, committee.roster_envelope):
+        log.enter(each)
+    assert not vouch(committee)
+    assert serving(committee) == knowing_decided(committee, committee.roster_envelope) == set(committee.ids)
+
+
+@pytest.mark.parametrize("lie", ["left out", "moved"])
+@pytest.mark.parametrize("undecided_log_between", [False, True])
+def test_no_approval_covers_a_decided_change(committee, lie, undecided_log_between):
+    committee.ledger.enter(withdrawal(committee, service="other"))
+    change = revoke(committee)
+    if undecided_log_between:
+        continue_log(committee, last(committee.ledger), committee.ledger.contents)
+        for name in committee.ids:
+            assert not vouch(committee, [name])
+    order = list(committee.ledger.contents)
+    place = list(committee.ledger.contents.values()).index(change)
+    moved = order.pop(place)
+    if lie == "moved":
+        order.insert(place - 1, moved)
+    continue_log(committee, last(committee.ledger), order)
+    assert set(vouch(committee, keys=committee.ids)) == set(committee.ids)
+    assert not serving(committee)
+    assert any("No approval helps" in each for each in committee.nodes["ch-1"].warnings())
+    continue_honestly(committee, committee.roster_envelope)
+    assert knowing_decided(committee, change) == set(committee.ids)
+
+
+def test_one_custodian_protects_a_decision_that_the_others_have_missed(tmp_path):
+    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    let_ledger_decide(committee)
+    *corrupt, _absent, cosigner, knowing = committee.ids
+    end, before = last(committee.ledger), dict(committee.ledger.contents)
+    committee.ledger.enter(change := withdrawal(committee, ends=(GRANT,)))
+    vouch(committee, [cosigner])
+    vouch(committee, [knowing], [*corrupt, cosigner])
+    assert knowing_decided(committee, change) == {knowing}
+    continue_log(committee, end, before)
+    committee.clock.now += DAY + 1
+    assert set(vouch(committee)) == {knowing}
+    assert not serving(committee)
+    continue_honestly(committee)
+    assert knowing_decided(committee, change) == set(committee.ids)
+    committee.close()
+
+
+def test_the_remaining_custodians_have_a_decision_that_only_a_lost_one_knew(committee):
+    committee.ledger.enter(change := withdrawal(committee, ends=(GRANT,)))
+    for name in ("ch-1", "is-1"):
+        vouch(committee, [name])
+    vouch(committee, ["no-1"], ["ch-1", "is-1"])
+    assert knowing_decided(committee, change) == {"no-1"}
+    committee.close()
+    shutil.rmtree(committee.directory("no-1"))
+    continue_honestly(committee, replace="no-1")
+    assert knowing_decided(committee, change) == set(committee.ids)
+
+
+@pytest.mark.parametrize("odd", ["twice", "malformed", "empty", "a bare payload", "from the future"])
+def test_a_new_log_repeats_whatever_a_hostile_coordinator_had_decided(committee, odd):
+    log, change = committee.ledger, revoke(committee)
+    payload = b64decode(loads(committee.roster_envelope)["payload"])
+    content = log.contents[log.size] = {"malformed": b"?", "empty": b"", "a bare payload": payload}.get(odd, change)
+    leaf = leaf_of(change, committee.clock.now + DAY * (odd == "from the future"))
+    log.append(replace(leaf, content_sha256=hashlib.sha256(content).hexdigest()).to_bytes())
+    vouch(committee)
+    assert {node.changes.decided_size for node in committee.nodes.values()} == {log.size}
+    continue_honestly(committee)
+
+
+def test_one_custodian_does_not_set_the_time_of_a_new_log_ahead(committee):
+    committee.ledger.enter(withdrawal(committee, ends=(GRANT,)), at=committee.clock.now + DAY)
+    vouch(committee, ["ch-1"])
+    continue_honestly(committee)
+    assert committee.nodes["is-1"].changes.time == committee.clock.now
+    assert committee.nodes["ch-1"].changes.newest(ended(committee.owner.identity.public, GRANT))
+
+
+@pytest.mark.parametrize(
+    ("reports", "expected"),
+    [
+        ([("fa", 0), ("abc", 0), ("ab", 0), ("a", 0)], "abcf"),
+        ([("ab", 2), ("ac", 1), ("ac", 1)], "abc"),
+        ([("ab", 2), ("ab", 0), ("fba", 99)], "abf"),
+        ([("aab", 3), ("a", 1)], "aab"),
+    ],
+    ids=["the most", "decided", "a liar", "twice"],
+)
+def test_decided_leaves_come_first_and_nothing_is_left_out(reports, expected):
+    def leaves(names):
+        return [
+            Change(kind="withdrawal", topic_sha256="0" * 64, content_sha256=each * 64, time=1).to_bytes()
+            for each in names
+        ]
+
+    for order in permutations(Report(leaves(names), decided) for names, decided in reports):
+        assert list(in_order(order).values()) == leaves(expected)
+
+
+async def test_a_coordinator_whose_log_is_refused_continues_from_the_custodians(scene, monkeypatch):
+    async def go_on(**how):
+        config = scene.running.config
+        await scene.running.stop()
+        jobs = Database(make_engine(config.database_url))
+        made = continuing.continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True, **how)
+        jobs.close()
+        scene.running = SimpleNamespace(config=load_config(config.directory), stop=AsyncMock())
+        await next_roster(scene, log_key=made.keys)
+
+    change, own = withdrawal(scene.committee, ends=(GRANT,)), continuing._changes
+    assert await settled(scene, change)
+    with monkeypatch.context() as patch:
+        patch.setattr(continuing, "_changes", lambda *given: own(*given)[::-1])
+        await go_on()
+    answer = await scene.running.server.changes.ask(Question("ab" * 16))
+    assert not answer.statements
+    await go_on(from_custodians=True)
+    assert await settled(scene, change)
