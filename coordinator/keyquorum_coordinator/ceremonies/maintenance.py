@@ -28,7 +28,7 @@ from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.errors import KeyquorumError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.system.logs import logger
@@ -75,6 +75,8 @@ class Tending:
         self._mended: dict[tuple[str, int, str], float] = {}
         """When each custodian was last repaired. Its earlier reports are out of date."""
         self._pauses: dict[Hashable, tuple[float, float]] = {}
+        self._unapproved: dict[Kind, CeremonyPlan] = {}
+        """The last ceremony of each kind that had to wait for an admin."""
 
     def wake(self) -> None:
         """Start the next round now."""
@@ -183,6 +185,12 @@ class Tending:
 
     async def _order(self, epoch: KeyEpoch, kind: Kind, number: int, target: str = "") -> None:
         """Start a ceremony that the key's policy orders. Custodians check the plan."""
+        other = self._unapproved.get(kind)
+        # Ceremonies that wait must not take all places from those of the operators.
+        if other is not None and self._ceremonies.drives(other.ceremony_id):
+            if other.key_id == epoch.key_id:
+                raise _waits(other)
+            return
         plan = policy_plan(
             await self._certified(epoch),
             kind,
@@ -201,8 +209,11 @@ class Tending:
 
     async def _follow(self, plan: CeremonyPlan) -> None:
         async with aclosing(self._ceremonies.run(unsigned_plan(plan))) as steps:
-            async for _ in steps:
-                pass
+            async for progress in steps:
+                # One custodian could hold up all repairs and returns for a week. The ceremony goes on by itself.
+                if progress.waiting:
+                    self._unapproved[plan.kind] = plan
+                    raise _waits(plan)
 
     async def _resume(self) -> None:
         await self._ceremonies.resume()
@@ -329,3 +340,7 @@ class Tending:
 
     def _now(self) -> int:
         return int(self._clock())
+
+
+def _waits(plan: CeremonyPlan) -> StateError:
+    return StateError(Reason.APPROVAL, f"ceremony {plan.ceremony_id} waits for a custodian's admin")

@@ -202,6 +202,25 @@ async def test_the_policy_rotates_and_retires_without_anybody(scene: CeremonySce
     assert kinds == ["generate", "rotate", "destroy"]
 
 
+async def test_a_scheduled_ceremony_that_waits_for_an_admin_holds_up_no_other_work(
+    scene: CeremonyScene, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A hostile custodian can say so for a week. Repairs and the return of restored custodians share this loop."""
+    monkeypatch.setattr("keyquorum_coordinator.ceremonies.maintenance._FIRST_PAUSE", 0.0)
+    await scene.generate(policy=POLICY)
+    await scene.run(await scene.plan(Kind.ROTATE))
+    monkeypatch.setattr(scene.committee.nodes["ch-1"].ceremonies.approvals, "automatic", lambda kind: kind != "rotate")
+    clock.offset += POLICY.rotate_after_seconds + POLICY.retain_seconds
+    for _ in range(2):
+        await asyncio.wait_for(scene.running.server.tending.look(), 20)
+    assert [each.state for each in await scene.epochs()] == ["active", "destroyed"]
+    assert len(await scene.ceremonies()) == 4
+    scene.approve()
+    async with asyncio.timeout(30):
+        while len(await scene.epochs()) < 3:  # noqa: ASYNC110 - the coordinator has no event for it
+            await asyncio.sleep(0.1)
+
+
 async def test_a_retired_epoch_stays_while_a_job_runs_on_it(scene: CeremonyScene, clock: Clock) -> None:
     from keyquorum_core.job.manifest import sign_manifest
 
