@@ -32,10 +32,12 @@ from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.records import DESTROYED, EpochRow, plain
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.store import LedgerStore
+from keyquorum_custodian.trust.bulletins import bases_name
 from keyquorum_custodian.trust.holders import REQUESTS
 from keyquorum_runtime.disk.files import read_bytes
 
 __all__ = [
+    "BASES",
     "CONFIGURATION",
     "NOT_BACKED_UP",
     "OPERATORS",
@@ -52,6 +54,7 @@ CONFIGURATION: Final = "configuration"
 OPERATORS: Final = "operators"
 POLICY_SIGNERS: Final = "policy-signers"
 OWNER: Final = "owner/"
+BASES: Final = "bases/"
 REQUEST: Final = "request/"
 """Names of files in a backup. After a prefix comes the file's own name."""
 
@@ -257,6 +260,7 @@ def _small_records(keystore: Keystore, config: CustodianConfig) -> Iterator[Reco
     yield from _rosters(keystore)
     yield from _roster_files(config)
     yield from _files(config)
+    yield from _bases(keystore)
     for log, size, root, note, accepted_at in keystore.select(
         "SELECT log, size, root, note, accepted_at FROM ledgers ORDER BY log"
     ):
@@ -319,6 +323,14 @@ def _files(config: CustodianConfig) -> Iterator[Record]:
         files |= {f"{REQUEST}{path.name}": path for path in sorted((config.directory / REQUESTS).glob("[!.]*"))}
     for name, path in files.items():
         yield Record("file", {"name": name}, read_bytes(path, f"the custodian's {name}", _MAX_FILE))
+
+
+def _bases(keystore: Keystore) -> Iterator[Record]:
+    """What the admin's documents were made from. That they override the ledger is left out, because the admin may
+    install a stricter one after the backup."""
+    for (kind,) in keystore.select("SELECT kind FROM bulletins ORDER BY kind"):
+        for (digests,) in keystore.select("SELECT value FROM meta WHERE name = ?", bases_name(str(kind))):
+            yield Record("file", {"name": f"{BASES}{kind}"}, blob(digests))
 
 
 def _epoch_rows(keystore: Keystore) -> list[tuple[EpochRow, int, int]]:

@@ -31,7 +31,7 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.roster import EnrolmentCard
 from keyquorum_custodian import enrolment
-from keyquorum_custodian.backup.create import CONFIGURATION, OPERATORS, OWNER, POLICY_SIGNERS, REQUEST
+from keyquorum_custodian.backup.create import BASES, CONFIGURATION, OPERATORS, OWNER, POLICY_SIGNERS, REQUEST
 from keyquorum_custodian.backup.records import keep_sequence
 from keyquorum_custodian.config import CustodianConfig, parse_config
 from keyquorum_custodian.keystore.database import blob
@@ -40,6 +40,7 @@ from keyquorum_custodian.keystore.restore_state import RESTORE, Mark, write_mark
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.bulletins import bases_name
 from keyquorum_custodian.trust.holders import REQUESTS
 from keyquorum_custodian.trust.owners import Operators
 from keyquorum_runtime.disk import atomic
@@ -104,6 +105,9 @@ def restore(
         with store.transaction():
             for record in (*head, *first, *records):
                 _insert(store, record, now)
+            for name, data in files.items():
+                if name.startswith(BASES):
+                    store.put_meta(bases_name(name.removeprefix(BASES)), data)
             checked = check.finish(reader, operators.identities, operators.threshold)
             _finish(store, checked, now)
         _write_bulletins(folder / config.bulletins, store)
@@ -185,6 +189,8 @@ def _write_files(
         elif name.startswith(REQUEST) and _inside(name.removeprefix(REQUEST)):
             (folder / REQUESTS).mkdir(mode=0o700, exist_ok=True)
             atomic.write_staged(folder / REQUESTS / Path(name).name, data)
+        elif name.startswith(BASES) and data.isascii():
+            continue  # it goes into the keystore
         elif name not in (CONFIGURATION, OPERATORS, POLICY_SIGNERS):
             raise MalformedError(Reason.MALFORMED, "unknown file in the backup", actual=ascii(name[:80]))
     (folder / config.rosters).mkdir(mode=0o700)

@@ -48,7 +48,7 @@ from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["BULLETIN_KINDS", "Accepted", "Bulletins", "Source", "replace_file"]
+__all__ = ["BULLETIN_KINDS", "Accepted", "Bulletins", "Source", "bases_name", "replace_file"]
 
 BULLETIN_KINDS: tuple[BulletinKind[object], ...] = (REFERENCE_VALUES, INVENTORY)
 T = TypeVar("T", covariant=True)
@@ -273,7 +273,7 @@ class Bulletins:
     def _bases(self, slot: _Slot) -> list[str]:
         """The digests of the changes from which the last files were made. A file that names none was made from the
         ledger's newest change at the time of its installation."""
-        rows = self._keystore.select(_BY_HAND, f"{_by_hand(slot)}-bases")
+        rows = self._keystore.select(_BY_HAND, bases_name(slot.kind.name))
         return [digest for (value,) in rows for digest in blob(value).decode().split()]
 
     def _is_overtaken(self, slot: _Slot, newest: Accepted[object]) -> bool:
@@ -432,7 +432,7 @@ class Bulletins:
             bases = [*self._bases(slot), bulletin.replaces or self._in_ledger(slot.kind.name)]
             with self._keystore.transaction():
                 self._keystore.put_meta(_by_hand(slot), accepted.digest.encode())
-                self._keystore.put_meta(f"{_by_hand(slot)}-bases", " ".join(bases[-_MAX_BASES:]).encode())
+                self._keystore.put_meta(bases_name(slot.kind.name), " ".join(bases[-_MAX_BASES:]).encode())
         self._keystore.save_bulletin(slot.kind.name, accepted.version, accepted.digest, envelope, now)
         slot.version, slot.digest, slot.accepted, slot.fallen = accepted.version, accepted.digest, accepted, None
         slot.last, slot.envelope_sha256, slot.is_change = accepted.value, sha256, bool(bulletin.cluster_id)
@@ -482,6 +482,11 @@ class Bulletins:
 def _by_hand(slot: _Slot) -> str:
     """The name under which the keystore has the digest of the last change that this custodian's admin installed."""
     return f"by-hand-{slot.kind.name}"
+
+
+def bases_name(kind: str) -> str:
+    """The name under which the keystore has the digests of the changes from which the admin's files were made."""
+    return f"by-hand-{kind}-bases"
 
 
 def replace_file(path: Path, data: bytes) -> None:
