@@ -163,12 +163,18 @@ def test_a_postponement_that_was_only_read_stops_an_erasure_in_a_new_log(committ
     assert {epochs(committee, name)[0] for name in committee.ids} == {(1, "retired")}
 
 
+def undecided(committee, content):
+    committee.ledger.enter(content)
+    for node in committee.nodes.values():
+        node.witness.update(committee.ledger.update(node.witness.size))
+
+
 def read(committee, change, files, ahead=0, until=0):
     committee.clock.now += 1
     owner = committee.owner.identity
     said = DataNotice("demo", "key-1", 1, "alice", (committee.clock.now + ahead) * 1000, change, files, until)
     value = Notice(owner="alice", identity=owner.public, notice=said)
-    only_read(committee, owners_change(committee, owner, value, replaces=""))
+    undecided(committee, owners_change(committee, owner, value, replaces=""))
 
 
 @pytest.mark.parametrize("where", ["in this log", "in a new log without that notice"])
@@ -197,7 +203,7 @@ def test_a_waiting_period_whose_end_is_decided_late_does_not_undo_a_later_regist
     log, witness = committee.ledger, committee.nodes["ch-1"].witness
     tell(committee, DEREGISTER, SLOTS, ahead=999 * DAY, ends=False)
     for word in waited(committee):
-        only_read(committee, word)
+        undecided(committee, word)
     of_the_end, changes = log.cosigned(), list(log.contents)
     read(committee, REGISTER, SLOTS)
     assert keeping(committee) == set(committee.ids)
