@@ -11,6 +11,7 @@ from typing import Final
 
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.rules import WAITING_KINDS
+from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
@@ -90,12 +91,17 @@ class WaitingPeriods:
         # Each content enters only once, so it must not come before the roster that names these keys.
         if all(each.identity != me.public for each in roster.custodians):
             return []
+        log = self._changes.without_kept()  # a kept word can be void in the new log
         for digest in due:
             said = Waited(digest, me.public.fingerprint)
-            entered = self._changes.without_kept().newest(said.topic)  # a kept word can be void in the new log
-            if entered is None and self._passes(self.to_end, self._open[digest]):
-                if digest not in self._signed:
-                    self._signed[digest] = said.sign(me, roster, now)
+            entered = log.newest(said.topic)
+            # Under a later roster, the words so far can be a quorum. Only another word makes the ledger count them.
+            if entered is not None and log.after(ROSTER.tag, entered.index) is None:
+                continue
+            if self._passes(self.to_end, self._open[digest]):
+                last = 0 if entered is None else peek_bulletin(entered.content).issued_at
+                if digest not in self._signed or peek_bulletin(self._signed[digest]).issued_at <= last:
+                    self._signed[digest] = said.sign(me, roster, max(now, last + 1))
                 offered.append(self._signed[digest])
         return offered[:_OFFERED]
 
