@@ -12,10 +12,10 @@ from deploy.guest import cpio
 from deploy.guest.build import FILES, write_image
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.operators.roster import parse_operators
+from keyquorum_core.operators.roster import MAX_ROSTER, parse_operators, peek_roster
 from keyquorum_gpu_worker.config import CONFIG_NAME, load_config
 from keyquorum_gpu_worker.guest import volume
-from keyquorum_gpu_worker.guest.folder import MEASURED_SETTINGS, OPERATORS, ROLES, SCRATCH_DISK
+from keyquorum_gpu_worker.guest.folder import CLUSTER_ID, MEASURED_SETTINGS, OPERATORS, ROLES, SCRATCH_DISK
 from keyquorum_runtime.disk.files import parse_toml, read_bytes
 
 __all__ = ["ALL_ROLES", "bind", "make_volume", "measured_files"]
@@ -46,12 +46,15 @@ def bind(
 def measured_files(
     worker: Path, minimum_roster: int, *, scratch_disk: bool = False, roles: Collection[str] = ALL_ROLES
 ) -> dict[str, bytes]:
-    """The operators' keys, and every setting that the volume does not have. They contain nothing secret."""
+    """The operators' keys, the cluster id, and every setting that the volume does not have. Nothing is secret."""
     if not roles or not set(roles) <= set(ALL_ROLES):
         raise MalformedError(Reason.MALFORMED, "unknown role", expected="worker or agent", actual=", ".join(roles))
     settings = _settings(worker)
     operators = read_bytes(worker / settings.pop("operators"), "operators file")
     parse_operators(operators)
+    roster = peek_roster(read_bytes(worker / settings["roster"], "the roster", 2 * MAX_ROSTER))
+    if roster.cluster_id:
+        settings[CLUSTER_ID] = roster.cluster_id
     for name in (*volume.SETTINGS, *volume.FILES):
         settings.pop(name, None)
     if scratch_disk:

@@ -72,7 +72,9 @@ def assert_all_refused(cluster, reason, words):
 
 
 def with_roster(cluster, signer, **changes):
-    roster = replace(load_roster(load_config(cluster.layout.worker)), **changes)
+    real = load_roster(load_config(cluster.layout.worker))
+    # A changed first roster would have another cluster id.
+    roster = replace(real, version=real.version + 1, previous=real.digest, first_roster=real.cluster_id, **changes)
     return changed_volume(cluster.volume(), {"roster": base64.b64encode(sign_roster(roster, [signer])).decode()})
 
 

@@ -6,14 +6,16 @@ import json
 from pathlib import Path
 from typing import Any
 
-from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import open_roster, parse_operators
 from keyquorum_gpu_worker.config import CONFIG_NAME
 from keyquorum_gpu_worker.guest.scratch_disk import SCRATCH
 from keyquorum_gpu_worker.guest.volume import FILES, Volume
 
-__all__ = ["MEASURED_SETTINGS", "OPERATORS", "ROLES", "SCRATCH_DISK", "make_folder", "needs_scratch_disk"]
+__all__ = ["CLUSTER_ID", "MEASURED_SETTINGS", "OPERATORS", "ROLES", "SCRATCH_DISK", "make_folder", "needs_scratch_disk"]
 
+CLUSTER_ID = "cluster_id"
+"""A measured setting, unless the image was bound with a roster that has no cluster id."""
 MEASURED_SETTINGS = "settings.json"
 OPERATORS = "operators.json"
 ROLES = "roles"
@@ -31,7 +33,8 @@ def needs_scratch_disk(measured: Path) -> bool:
 def make_folder(folder: Path, measured: Path, volume: Volume, now: int, scratch_mib: int = 0) -> None:
     """``scratch_mib`` is the size of the scratch disk, if the image needs one.
 
-    Raises :class:`StateError` if there are no measured settings, and the errors of :func:`open_roster`."""
+    Raises :class:`StateError` if there are no measured settings, :class:`RefusedError` (``ROSTER``) for another
+    cluster's roster, and the errors of :func:`open_roster`."""
     settings = _settings(measured)
     # Reference values can give an image one role. The host writes the volume, and must not choose the other.
     role = "agent" if volume.service else "worker"
@@ -41,13 +44,23 @@ def make_folder(folder: Path, measured: Path, volume: Volume, now: int, scratch_
             f"this image does not have the role {role}",
             next_step=f"Bind an image with --role {role}, or change --service of the volume.",
         )
-    open_roster(
+    roster = open_roster(
         volume.files[FILES["roster"]],
         *parse_operators((measured / OPERATORS).read_bytes()),
         now,
         minimum_version=settings.pop("minimum_roster"),
         cluster=settings["cluster"],
     )
+    # The host could bring a roster of a pilot cluster with the same name and operators, or one from before the upgrade.
+    cluster_id = settings.pop(CLUSTER_ID, "")
+    if cluster_id and roster.cluster_id != cluster_id:
+        raise RefusedError(
+            Reason.ROSTER,
+            "the volume's roster does not have the cluster id of this image",
+            expected=cluster_id,
+            actual=roster.cluster_id or "no cluster id",
+            next_step="Make the volume again, with the present roster of the image's cluster.",
+        )
     folder.mkdir(mode=0o700)
     for name, data in volume.files.items():
         path = folder / name

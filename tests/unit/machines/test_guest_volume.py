@@ -1,6 +1,7 @@
 """What the guest takes from its image, and what from the host. tests/guest boots it."""
 
 import base64
+import dataclasses
 import json
 import shutil
 import time
@@ -14,7 +15,7 @@ from deploy.guest.packages import Archive, digest_of, pinned
 from deploy.guest.toolbox import run
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError, UnavailableError
-from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_gpu_worker.config import load_config, load_roster
 from keyquorum_gpu_worker.guest.folder import make_folder, needs_scratch_disk
 from keyquorum_gpu_worker.guest.volume import FIRST_BYTES, Volume
@@ -136,6 +137,27 @@ def test_a_roster_of_another_operator_is_refused(worker):
 def test_the_host_cannot_go_back(worker, how, why):
     with pytest.raises(RefusedError, match=why):
         start(worker, **how)
+
+
+@pytest.mark.parametrize("case", ["later", "a pilot cluster's", "without a cluster id"])
+def test_the_host_can_bring_only_a_roster_of_the_images_cluster(worker, case):
+    first = dataclasses.replace(the_world().roster, oldest_release=RELEASE)
+    (worker / "roster.json").write_bytes(sign_roster(first, [the_world().operator]))
+    load_config(start(worker))
+    measured = measured_files(worker, 1)
+    changed = {
+        "later": {"version": 2, "previous": first.digest, "first_roster": first.digest},
+        "a pilot cluster's": {"issued_at": first.issued_at - 1},
+        "without a cluster id": {"oldest_release": ""},
+    }[case]
+    (worker / "roster.json").write_bytes(sign_roster(dataclasses.replace(first, **changed), [the_world().operator]))
+    boot = worker / "again", worker / "measured", Volume.parse(make_volume(worker)), int(time.time())
+    if case == "later":
+        make_folder(*boot)
+        assert measured_files(worker, 1) == measured
+    else:
+        with pytest.raises(RefusedError, match="cluster id of this image"):
+            make_folder(*boot)
 
 
 def test_an_image_without_operators_does_not_start(tmp_path):
