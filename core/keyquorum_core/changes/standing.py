@@ -12,7 +12,15 @@ from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
 
-__all__ = ["first_named", "marks_of", "renamed", "require_entries_kept", "require_not_revoked", "revoked"]
+__all__ = [
+    "first_named",
+    "marks_of",
+    "means_revoked",
+    "renamed",
+    "require_entries_kept",
+    "require_not_revoked",
+    "revoked",
+]
 
 _REVOKED: Final = "revoked"
 _LIFTED: Final = "lifted"
@@ -21,6 +29,11 @@ _LIFTED: Final = "lifted"
 def revoked(fingerprint: str) -> Topic:
     """The mark of the last list that revoked this owner, or lifted its revocation."""
     return Topic("revoked-owner", fingerprint)
+
+
+def means_revoked(means: str) -> bool:
+    """Whether a mark of :func:`revoked` is a revocation, and not its lift."""
+    return means == _REVOKED
 
 
 def first_named(name: str) -> Topic:

@@ -13,7 +13,8 @@ from collections.abc import Sequence
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import ended
 from keyquorum_core.changes.owners import withdrawn
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.standing import means_revoked, revoked
+from keyquorum_core.changes.statement import Question, Statement, TopicState
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
@@ -31,7 +32,8 @@ async def require_standing(link: Link, roster: Roster, manifest: Manifest, subje
     """Raises :class:`UnavailableError` (``NO_QUORUM``) unless a quorum of ``roster`` states that the service is its
     owner's, and not revoked. ``subject`` is the manifest's digest."""
     identity, name = manifest.owner_identity, manifest.service.name
-    marks = ended(identity, revocation_id(subject)), withdrawn(identity, name), retired(identity.fingerprint)
+    signer = identity.fingerprint
+    marks = ended(identity, revocation_id(subject)), withdrawn(identity, name), retired(signer), revoked(signer)
     tags = [each.tag for each in marks]
     question = Question(secrets.token_hex(16), tuple(sorted(tags)), owner=manifest.owner)
     answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question_message(question))))
@@ -54,17 +56,31 @@ def _objection(statement: Statement, tags: Sequence[str], manifest: Manifest) ->
     # The coordinator could ask about something else, so that silence looks like an answer.
     if {each.tag for each in statement.topics} != set(tags) or statement.owner != manifest.owner:
         return "its statement answers another question"
-    end, withdrawal, transfer = map(statement.topic, tags)
+    end, withdrawal, transfer, revocation = map(statement.topic, tags)
     # The earlier quorum could bring back a version that its owner has revoked or replaced.
     if end.newest or end.kept:
         return "the service was revoked or replaced"
     for digest, until in ((withdrawal.newest, withdrawal.newest_means), (withdrawal.kept, withdrawal.kept_means)):
         if digest and not _is_later(manifest, until):
             return "the services of this name were revoked"
-    # It could sign a service itself, in any owner's name. A real one outlasts the transfer of that name.
-    is_inherited = transfer.decided_means.startswith(f"{manifest.owner} ")
-    if statement.owner_fingerprint != manifest.owner_identity.fingerprint and not is_inherited:
+    # An inherited service could outlast the revocation of the heir.
+    if not statement.owner_fingerprint:
+        return f"no present owner controls the name {manifest.owner}"
+    if statement.owner_fingerprint == manifest.owner_identity.fingerprint:
+        return ""
+    return _objection_to_inherited(manifest, transfer, revocation)
+
+
+def _objection_to_inherited(manifest: Manifest, transfer: TopicState, revocation: TopicState) -> str:
+    # The earlier quorum could sign a service itself, in any owner's name.
+    if not transfer.decided_means.startswith(f"{manifest.owner} "):
         return f"its signer is not {manifest.owner}"
+    if not manifest.service.listed:
+        return "an heir gets no service of release 0.2"
+    # A thief may have signed it. Only an owner that has handed it over itself has answered for it.
+    is_revoked = means_revoked(revocation.newest_means) or means_revoked(revocation.kept_means)
+    if is_revoked and not transfer.decided_means.endswith(" owner"):
+        return "the operators have revoked its signer"
     return ""
 
 
