@@ -590,18 +590,18 @@ def test_a_kept_mark_still_says_that_operators_have_given_a_name_away(scene):
 
 
 def test_a_kept_transfer_does_not_let_the_retired_identity_release_its_heirs_files(scene):
-    before, stolen = list(scene.committee.ledger.contents), scene.hospital.identity
+    stolen = scene.hospital.identity
+    tell(scene, REGISTER, stolen, stolen)
+    before = list(scene.committee.ledger.contents)
     scene.miss_decisions()
     scene.transfer()
-    tell(scene, REGISTER, scene.bob.identity, scene.bob.identity)
     enter(scene.committee, scene.revocation(scene.hospital))
-    (registered,) = dependents(scene.node.keystore, "key-1", 1)
     scene.continues(*before)
     scene.passes(1)
     tell(scene, DEREGISTER, stolen, stolen)
     scene.passes(PERIOD)
     enter(scene.committee, *scene.offers())
-    assert [each.owner for each in dependents(scene.node.keystore, "key-1", 1)] == [registered.owner]
+    assert [each.owner for each in dependents(scene.node.keystore, "key-1", 1)] == ["hospital"]
 
 
 def test_custodians_count_no_period_whose_cancellation_a_new_log_lacks(scene):

@@ -158,17 +158,17 @@ def test_an_owner_cannot_inherit_as_a_new_identity_of_the_giver(scene):  # noqa:
 
 def test_a_lost_log_and_a_new_one_do_not_join_two_names_of_an_heir(scene):  # noqa: F811
     before = list(scene.committee.ledger.contents)
-    scene.miss_decisions()
-    heir, third = loses_the_name(scene)
+    first = scene.hospital.identity.public
     said = DataNotice("demo", "key-1", 1, "hospital", gate.START * 1000, REGISTER, ("ab" * 32,))
-    scene.node.data_notices.keep_entered(Notice(owner="hospital", identity=third.identity.public, notice=said), 0)
-    (registered,) = dependents(scene.node.keystore, "key-1", 1)
+    scene.node.data_notices.keep_entered(Notice(owner="hospital", identity=first, notice=said), 0)
+    scene.miss_decisions()
+    heir, _ = loses_the_name(scene)
     scene.continues(*before)
     scene.transfer(scene.admit("eve", identity=heir.identity), name="eve")
     assert (scene.asks(replace(scene.bob, name="eve")), scene.asks(scene.heir) == "ok") == ("ok", False)
     release = replace(said, number=said.number + 1, change=DEREGISTER)
     scene.node.data_notices.keep_entered(Notice(owner="hospital", identity=heir.identity.public, notice=release), 0)
-    assert [(each.owner, each.files) for each in dependents(scene.node.keystore, "key-1", 1)] == [(registered.owner, 1)]
+    assert [(each.owner, each.files) for each in dependents(scene.node.keystore, "key-1", 1)] == [("hospital", 1)]
 
 
 @pytest.fixture
