@@ -19,6 +19,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
+from keyquorum_coordinator.ledger.restoring.void_rosters import follows, repeat_void_rosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database
@@ -27,8 +28,7 @@ from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.operators.roster import Roster, peek_roster
-from keyquorum_core.operators.succession import open_successor
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest, SignedStatement
 from keyquorum_runtime.rpc.changes import question_message
@@ -48,14 +48,6 @@ _OFFERS_SECONDS: Final = 10.0
 _log = logger()
 
 
-def _follows(envelope: bytes, before: Roster) -> bool:
-    try:
-        open_successor(envelope, before)
-    except KeyquorumError:
-        return False
-    return True
-
-
 class Changes:
     """``clock`` returns unix seconds."""
 
@@ -73,6 +65,7 @@ class Changes:
         self.contents = contents
         self._clock = clock
         self._rosters_entered = asyncio.Event()
+        self._rosters_valid = False
 
     def require_deciding(self) -> None:
         """Raises :class:`RefusedError` (``ROSTER``) unless the roster lets the ledger decide."""
@@ -240,6 +233,7 @@ class Changes:
                     entered = True
                     self._rosters_entered.set()
                 await self.take_offers()
+                await self._repeat_void_rosters()
             except KeyquorumError as error:
                 _log.error("ledger.change_not_entered", reason=str(error.reason), message=error.message)
             await asyncio.sleep(_OFFERS_SECONDS if entered else 1)
@@ -250,8 +244,14 @@ class Changes:
         before = None
         for each in (*reversed(older), envelope):
             roster = peek_roster(each)
-            # Each content enters only once. So one that would be void now is left to the custodians, which offer it.
-            if roster.digest == roster.cluster_id or (before is not None and _follows(each, before)):
+            # One that would be void now is left to the custodians, which offer it.
+            if roster.digest == roster.cluster_id or (before is not None and follows(each, before)):
                 await self.append(each)
                 before = roster
+        await self._repeat_void_rosters()
         await self._witnesses.decide()
+
+    async def _repeat_void_rosters(self) -> None:
+        if not self._rosters_valid:
+            roster, now = self._fanout.roster, int(self._clock())
+            self._rosters_valid = await repeat_void_rosters(self._sequencer, self.contents, roster, now)

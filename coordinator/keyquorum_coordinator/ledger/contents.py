@@ -21,7 +21,7 @@ from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH
-from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.rules import MAX_CONTENT, name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.leaves.types import Change
@@ -140,6 +140,11 @@ class Contents:
         found = await self._database.read(lambda session: {row.digest: row.content for row in session.execute(query)})
         return await self._database.call(lambda: {k: v for k, v in found.items() if peek_roster(v).version > after})
 
+    async def copies_of_roster(self, digest: str) -> list[bytes]:
+        """The stored envelopes of one roster. Their signatures are NOT VERIFIED."""
+        query = select(ChangeRow.content).where(ChangeRow.digest == digest, ChangeRow.kind == ROSTER.kind)
+        return await self._database.read(lambda session: list(session.scalars(query)))
+
     async def find(self, digest: str, *, of_leaf: bool = False) -> ChangeRow | None:
         """As :meth:`stored`, but asks the custodians for a change that the database lacks."""
         if (row := await self.stored(digest, of_leaf=of_leaf)) is not None:
@@ -194,6 +199,9 @@ def _row(content: bytes, now: int) -> ChangeRow:
 
 def _any_row(content: bytes, now: int) -> ChangeRow:
     """A hostile coordinator can have any bytes decided, as a void change. Every later log must repeat them."""
+    # A lying custodian could report a content that no other one reads.
+    if len(content) > MAX_CONTENT:
+        raise RefusedError(Reason.TOO_LARGE, "the content is too large", expected=f"at most {MAX_CONTENT} bytes")
     with contextlib.suppress(KeyquorumError):
         return _row(content, now)
     sha256 = hashlib.sha256(content).hexdigest()

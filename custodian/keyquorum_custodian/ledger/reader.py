@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, TypeVar
 
+from keyquorum_core.changes.rules import MAX_CONTENT
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.leaves.types import Change, Continuation, LedgerLeaf, Run
 from keyquorum_core.ledger.compact import CompactRange
@@ -178,16 +179,19 @@ class Reader:
             return
         # The others can decide runs in the old log after this custodian has left it, until the new one is decided.
         since = max(self._since, int(self._clock())) if not before and self.since else self._since
-        with self._keystore.transaction(durable=False):
+        has_changes = self.changes.before(decided) != self.changes.before(before)
+        # After a power failure, a new log could leave out a change that this custodian has stated as decided.
+        with self._keystore.transaction(durable=has_changes):
             query = "UPDATE ledger_reading SET decided = ?, since = ? WHERE log = ?"
             self._keystore.change(query, decided, since, self._log)
         self.changes.decided_size, self._since = decided, since
-        if self.changes.before(decided) != self.changes.before(before):
+        if has_changes:
             self._tell()
 
     def _read(self, leaves: Sequence[bytes], contents: Sequence[bytes], tree: CompactRange) -> None:
         """Read verified leaves that follow the last one read. ``tree`` ends with them."""
-        given = {hashlib.sha256(each).hexdigest(): each for each in contents}
+        # Every new log must repeat a decided content. A larger one might not fit into an honest coordinator's message.
+        given = {hashlib.sha256(each).hexdigest(): each for each in contents if len(each) <= MAX_CONTENT}
         history, first = self.changes.history, self.read
         try:
             with self._keystore.transaction(durable=False):  # if this is lost, the leaves are read again

@@ -73,19 +73,25 @@ def test_the_seeds_of_a_signed_certificate_are_never_lost(committee, cut_power):
     assert derived(committee, 2) != derived(committee, 1)
 
 
-def test_a_lost_activation_is_repeated(committee, cut_power):
-    enter(committee, Unsigned.rotate(committee, "key-1").confirm().certificate)
+@pytest.mark.parametrize("cancelled", [False, True])
+def test_a_lost_activation_is_repeated(committee, cut_power, cancelled):
+    make = Unsigned.rotate(committee, "key-1").confirm()
+    enter(committee, make.certificate)
     before = derived(committee, 2)
     cut_power()
     assert committee.open(ME).keystore.epoch("key-1", 2) is None
-    show(committee)
+    if cancelled:
+        committee.open(ME).ceremonies.cancel(make.id)
+    committee.open(ME).reader.require_current(int(committee.clock()))  # the decision is on its disk
     assert [row.state for row in committee.open(ME).keystore.epochs("key-1")] == ["retired", "active"]
     assert derived(committee, 2) == before
 
 
-def test_a_lost_activation_does_not_bring_the_earlier_epoch_back(committee, cut_power):
+def test_a_lost_certificate_does_not_bring_the_earlier_epoch_back(committee, cut_power):
     make = Unsigned.rotate(committee, "key-1").confirm()
-    enter(committee, make.certificate)
+    committee.ledger.enter(make.certificate)
+    witness = committee.open(ME).witness
+    witness.update(committee.ledger.update(witness.size))
     cut_power()
     node = committee.open(ME)
     assert node.keystore.epoch("key-1", 2) is None

@@ -14,22 +14,26 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum_coordinator.config import load_config
+from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.restoring import continuing
 from keyquorum_coordinator.ledger.restoring.lost_log import Report, enter_lost_changes, in_order
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, make_engine
 from keyquorum_core.changes.owners import ended
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.rules import MAX_CONTENT, leaf_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.leaves.types import Change
+from keyquorum_custodian.keystore.database import Vault
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.adversarial.ceremonies.test_spared_epochs import settled
 from tests.adversarial.ledger.test_continuations import GRANT, committee, last, revoke, withdrawal
 from tests.adversarial.promises.test_keys_as_stated import next_roster, older, scene
 from tests.support.custodian import build_committee
 from tests.support.scenes.changes import let_ledger_decide
+from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
 from tests.support.scenes.transitions import DAY, FIVE, Clock, continue_log, knowing_decided, serving, vouch
 
 __all__ = ["committee", "older", "scene"]
@@ -163,22 +167,121 @@ def test_decided_leaves_come_first_and_nothing_is_left_out(reports, expected):
         assert list(in_order(order).values()) == leaves(expected)
 
 
-async def test_a_coordinator_whose_log_is_refused_continues_from_the_custodians(scene, monkeypatch):
-    async def go_on(**how):
-        config = scene.running.config
-        await scene.running.stop()
-        jobs = Database(make_engine(config.database_url))
-        made = continuing.continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True, **how)
-        jobs.close()
-        scene.running = SimpleNamespace(config=load_config(config.directory), stop=AsyncMock())
-        await next_roster(scene, log_key=made.keys)
+def test_a_decision_is_on_the_disk_before_it_is_stated(committee, monkeypatch):
+    keystore, on_disk = committee.nodes["ch-1"].keystore, []
+    commit = Vault._commit
 
+    def note(self):
+        commit(self)
+        if self is keystore and self._synchronous == "FULL":
+            on_disk.extend(keystore._db.execute("SELECT decided FROM ledger_reading").fetchone())
+
+    monkeypatch.setattr(Vault, "_commit", note)
+    revoke(committee)
+    assert committee.ledger.size in on_disk
+    committee.ledger.append(b"a release does not wait for the disk")
+    vouch(committee)
+    assert committee.nodes["ch-1"].changes.decided_size == committee.ledger.size
+    assert committee.ledger.size not in on_disk
+
+
+def too_large(committee):
+    content = bytes(MAX_CONTENT + 1)
+    leaf = leaf_of(committee.roster_envelope, committee.clock.now)
+    return replace(leaf, content_sha256=hashlib.sha256(content).hexdigest()).to_bytes(), content
+
+
+def test_no_content_is_decided_that_an_honest_coordinator_could_not_send_again(committee):
+    log, size = committee.ledger, committee.ledger.size
+    leaf, log.contents[size] = too_large(committee)
+    log.append(leaf)
+    vouch(committee)
+    assert {node.changes.decided_size for node in committee.nodes.values()} == {size}
+    continue_honestly(committee)
+
+
+def test_a_custodian_cannot_stop_a_new_log_with_a_content_that_is_too_large(committee, monkeypatch):
+    (leaf, content), honest = too_large(committee), LedgerCopiesService.Read
+
+    async def read(self, request, context):
+        if self._node is not committee.nodes["ch-1"]:
+            return await honest(self, request, context)
+        return ReadResponse(content=content, leaves=[leaf][request.first :])
+
+    monkeypatch.setattr(LedgerCopiesService, "Read", read)
+    continue_honestly(committee)
+    assert len(content) not in map(len, committee.ledger.contents.values())
+
+
+@pytest.mark.parametrize("blank", ["new", "restored"])
+def test_a_custodian_without_a_memory_neither_serves_a_refused_log_nor_prevents_the_next(committee, blank):
+    before, change, rosters = list(committee.ledger.contents), revoke(committee), []
+    if blank == "restored":
+        wreck_and_restore(committee, "no-1")
+        rosters.append(committee.roster_envelope)
+    added = ("jp-1", "JP") if blank == "new" else None
+    continue_log(committee, last(committee.ledger), before, entered=False, add=added)
+    rosters.append(committee.roster_envelope)
+    for each in rosters:
+        committee.ledger.enter(each)
+    vouch(committee)
+    if blank == "restored":
+        approve(node := committee.nodes["no-1"])
+        nonce, _ = node.restoration.challenge()
+        node.restoration.vouch(nonce, all_say(committee, "no-1", nonce), [])
+    assert "ch-1" in vouch(committee, keys=["is-1"])
+    assert not serving(committee)
+    continue_honestly(committee, *rosters)
+    assert knowing_decided(committee, change) == set(committee.ids)
+
+
+async def go_on(scene, **how):
+    config = scene.running.config
+    await scene.running.stop()
+    jobs = Database(make_engine(config.database_url))
+    made = continuing.continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True, **how)
+    jobs.close()
+    scene.running = SimpleNamespace(config=load_config(config.directory), stop=AsyncMock())
+    await next_roster(scene, log_key=made.keys)
+
+
+async def test_a_coordinator_whose_log_is_refused_continues_from_the_custodians(scene, monkeypatch):
     change, own = withdrawal(scene.committee, ends=(GRANT,)), continuing._changes
     assert await settled(scene, change)
     with monkeypatch.context() as patch:
         patch.setattr(continuing, "_changes", lambda *given: own(*given)[::-1])
-        await go_on()
+        await go_on(scene)
     answer = await scene.running.server.changes.ask(Question("ab" * 16))
     assert not answer.statements
-    await go_on(from_custodians=True)
+    await go_on(scene, from_custodians=True)
     assert await settled(scene, change)
+
+
+@pytest.mark.parametrize("lie", ["another topic", "before its predecessor"])
+async def test_a_custodian_cannot_make_a_roster_void_for_good(scene, monkeypatch, lie):
+    committee, honest = scene.committee, LedgerCopiesService.Read
+
+    async def read(self, request, context):
+        content = committee.roster_envelope
+        leaf = leaf_of(content, int(committee.clock()))
+        if self._node.config.id != "ch-1":
+            return await honest(self, request, context)
+        if lie == "another topic":
+            leaf = replace(leaf, topic_sha256="0" * 64)
+        return ReadResponse(content=content, leaves=[leaf.to_bytes()][request.first :])
+
+    def install(config, *_):  # the same file as at the custodians
+        config.path(config.roster).write_bytes(committee.roster_envelope)
+
+    monkeypatch.setattr("tests.adversarial.promises.test_keys_as_stated.write_roster", install)
+    if lie == "before its predecessor":
+        with monkeypatch.context() as patch:
+            patch.setattr(Changes, "append", AsyncMock())
+            await next_roster(scene)
+            await scene.running.stop()
+            scene.running = SimpleNamespace(config=scene.running.config, stop=AsyncMock())
+    with monkeypatch.context() as patch:
+        patch.setattr(LedgerCopiesService, "Read", read)
+        await go_on(scene)
+    await go_on(scene, from_custodians=True)
+    assert await settled(scene, withdrawal(committee, ends=(GRANT,)))

@@ -6,4 +6,5 @@
 - ``auditors_copy``: an auditor's copy of the log
 - ``continuing``: a new log that continues one which lost leaves
 - ``lost_log``: fetches the old log's changes from custodians, for a continuation
+- ``void_rosters``: enters a roster again that the log has only as a void change
 """

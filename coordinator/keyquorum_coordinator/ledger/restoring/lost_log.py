@@ -24,7 +24,7 @@ from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Report", "enter_lost_changes", "in_order", "with_request_ids"]
+__all__ = ["Report", "change_id", "enter_lost_changes", "in_order", "with_request_ids"]
 
 _ANSWER_SECONDS: Final = 10.0
 _MOST: Final = 1 << 21
@@ -51,7 +51,7 @@ async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Con
     if _CONTINUATION not in first:
         return
     roster = await contents.stored(fanout.roster.digest)
-    if roster is not None and await sequencer.find(request_id(Change.TYPE, roster.content_sha256)) is not None:
+    if roster is not None and await sequencer.find(change_id(roster.content_sha256)) is not None:
         return
     reports = {}
     with contextlib.suppress(TimeoutError):
@@ -125,6 +125,10 @@ def with_request_ids(leaves: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
     seen = Counter[str]()
     for leaf in leaves:
         sha256 = Change.parse(leaf).content_sha256
-        subject = (sha256, str(seen[sha256])) if seen[sha256] else (sha256,)
+        yield change_id(sha256, seen[sha256]), leaf
         seen[sha256] += 1
-        yield request_id(Change.TYPE, *subject), leaf
+
+
+def change_id(sha256: str, earlier: int = 0) -> bytes:
+    """The request id of a leaf with this content, after so many ``earlier`` ones."""
+    return request_id(Change.TYPE, sha256, str(earlier)) if earlier else request_id(Change.TYPE, sha256)
