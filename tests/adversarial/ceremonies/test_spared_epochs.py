@@ -71,10 +71,11 @@ async def lose_a_notice(scene, monkeypatch, backup):
     scene.running = await Running.again(config, committee)
     said = DataNotice("demo", "key-1", 1, "alice", 1000 * int(committee.clock()), REGISTER, ("ab" * 32,))
     value = Notice(owner="alice", identity=owner.public, notice=said)
-    with monkeypatch.context() as patch:
-        patch.setattr(Reader, "settle", lambda _: None)  # no custodian learns that it is decided
-        await scene.running.server.changes.enter(owners_change(committee, owner, value, replaces=""))
-        await scene.running.stop()
+    settle, old = Reader.settle, committee.roster
+    # No custodian learns that it is decided. Each also settles by a timer, so this must last until the next roster.
+    monkeypatch.setattr(Reader, "settle", lambda self: None if committee.roster is old else settle(self))
+    await scene.running.server.changes.enter(owners_change(committee, owner, value, replaces=""))
+    await scene.running.stop()
     shutil.rmtree(config.directory)
     shutil.copytree(backup, config.directory)
     jobs = Database(make_engine(config.database_url))
