@@ -12,7 +12,7 @@ import re
 import signal
 import stat
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -42,9 +42,19 @@ class Usage:
 
 def children_of(pid: int) -> list[int]:
     """The direct children of a process. The list is empty if it has ended."""
-    # An empty list would let a job pass its limits, and outlive its end.
-    if not _LISTS_CHILDREN:
-        return _search_children(pid)
+    return _child_finder()(pid)
+
+
+def _child_finder() -> Callable[[int], list[int]]:
+    """A function like :func:`children_of`, for one walk through the processes."""
+    if _LISTS_CHILDREN:
+        return _listed_children
+    # With a search for each process, a job with many of them could keep the worker from watching it.
+    by_parent = _search_children()
+    return lambda pid: by_parent.pop(pid, [])
+
+
+def _listed_children(pid: int) -> list[int]:
     out: list[int] = []
     try:
         tasks = os.listdir(f"/proc/{pid}/task")
@@ -58,16 +68,17 @@ def children_of(pid: int) -> list[int]:
     return out
 
 
-def _search_children(pid: int) -> list[int]:
-    out = []
+def _search_children() -> dict[int, list[int]]:
+    """All processes, by their parents."""
+    out: dict[int, list[int]] = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
         try:
             # The name that the process chose is in brackets, and can contain brackets itself.
             after_name = _read(f"/proc/{name}/stat").rpartition(b")")[2].split()
         except OSError:
             continue  # the process ended
-        if after_name[1:2] == [b"%d" % pid]:
-            out.append(int(name))
+        if len(after_name) > 1:
+            out.setdefault(int(after_name[1]), []).append(int(name))
     return out
 
 
@@ -78,10 +89,14 @@ def _read(path: str) -> bytes:
 
 def descendants(pid: int, most: float = math.inf) -> list[int]:
     """The descendants of ``pid``, parents before children. The search ends when it has more than ``most``."""
+    return _walk(_child_finder(), pid, most)
+
+
+def _walk(find: Callable[[int], list[int]], pid: int, most: float = math.inf) -> list[int]:
     out: list[int] = []
     pending = [pid]
     while pending and len(out) <= most:
-        found = children_of(pending.pop())
+        found = find(pending.pop())
         out += found
         pending += found
     return out
@@ -175,17 +190,18 @@ def end_all(spare: Collection[int], *, patience: float = 10.0) -> list[int]:
     """
     deadline = time.monotonic() + patience
     while True:
-        children = [child for child in children_of(os.getpid()) if child not in spare]
+        find = _child_finder()
+        children = [child for child in find(os.getpid()) if child not in spare]
         if not children:
             return []
-        everything = [pid for child in children for pid in (child, *descendants(child))]
-        if time.monotonic() > deadline:
-            return everything
+        everything = [pid for child in children for pid in (child, *_walk(find, child))]
         for pid in everything:
             try:
                 os.kill(pid, signal.SIGKILL)
             except (ProcessLookupError, PermissionError):
                 continue  # the process has ended
+        if time.monotonic() > deadline:
+            return everything
         for _ in range(_LOOKS):
             if not (children := [child for child in children if not _collected(child)]):
                 break

@@ -302,6 +302,40 @@ def test_children_are_found_on_a_kernel_that_does_not_list_them(monkeypatch):
     assert sorted(searched) == sorted(listed)
 
 
+@pytest.fixture
+def many_children(monkeypatch):
+    """Yields the earlier children, and 20 new ones. The kernel does not list them."""
+    monkeypatch.setattr(processes, "_LISTS_CHILDREN", False)
+    before = children_of(os.getpid())
+    children = [subprocess.Popen(["/bin/sleep", "300"]) for _ in range(20)]
+    yield before, {child.pid for child in children}
+    for child in children:
+        child.kill()
+        child.wait()
+
+
+def test_many_processes_do_not_multiply_the_search(many_children, monkeypatch):
+    """While the worker searches, it notices neither a job's memory nor the end of its lease."""
+    (before, children), read, kill = many_children, processes._read, os.kill
+    paths, searches_before_kill, own = [], [], f"/proc/{os.getpid()}/stat"
+    monkeypatch.setattr(processes, "_read", lambda path: paths.append(path) or read(path))
+    assert children <= set(processes.descendants(os.getpid()))
+    assert paths.count(own) == 1
+    monkeypatch.setattr(os, "kill", lambda *what: searches_before_kill.append(paths.count(own)) or kill(*what))
+    assert processes.end_all(before) == []
+    assert searches_before_kill[0] == 2
+
+
+def test_processes_are_killed_even_if_the_search_took_all_the_time(many_children):
+    before, children = many_children
+    assert set(processes.end_all(before, patience=0)) == children
+    ended = os.WEXITED | os.WNOHANG | os.WNOWAIT
+    deadline = time.monotonic() + 10
+    while not all(os.waitid(os.P_PID, child, ended) for child in children):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
 @pytest.mark.parametrize("lists_children", [True, False])
 def test_nothing_is_left_running(folder: ScratchFolder, monkeypatch, lists_children) -> None:
     monkeypatch.setattr(processes, "_LISTS_CHILDREN", lists_children)
