@@ -214,14 +214,15 @@ class Driver(ABC):
         *,
         enough: Callable[[Mapping[str, bytes]], bool] | None = None,
         yields: bool = True,
-        patient: bool = True,
+        patient: Callable[[Mapping[str, bytes]], bool] = lambda _: True,
     ) -> StepAnswers:
         """Ask custodians at the same time, except those whose answers are stored.
 
         If a custodian's admin must approve, the custodian is asked again until that happens, or until the step
         :meth:`is_hopeless`. When the answers so far are ``enough``, the remaining custodians get :data:`GRACE` seconds,
         or three times the time so far if that is longer. Custodians that wait for their operators are not limited by
-        this. A step that ``yields`` lets releases go first. One that is not ``patient`` waits for no admin.
+        this. A step that ``yields`` lets releases go first. It waits for admins only while ``patient`` holds for the
+        answers so far.
         """
         wanted = [name for name in names if name in self.links]
         stored = self._stored.get(step, {})
@@ -229,7 +230,7 @@ class Driver(ABC):
         errors: dict[str, KeyquorumError] = {}
         waiting: set[str] = set()
         hopeless = asyncio.Event()
-        if not patient:
+        if not patient(answers):
             hopeless.set()
         total = len(wanted)
         self.tell(CeremonyProgress(self.plan.ceremony_id, step, "", len(answers), total))
@@ -243,6 +244,8 @@ class Driver(ABC):
                     hopeless.set()
                 return
             answers[link.id] = self._unsaved[step, link.id] = answer.SerializeToString()
+            if not patient(answers):
+                hopeless.set()
             self.tell(CeremonyProgress(self.plan.ceremony_id, step, link.id, len(answers), total))
             if link.id in waiting:
                 waiting.discard(link.id)

@@ -38,6 +38,7 @@ __all__ = ["Tending"]
 _FIRST_PAUSE = 30.0
 _LONGEST_PAUSE = 3600.0
 _ACTIVATE_TIMEOUT = 30.0
+_MAX_WAITING = 16  # ceremonies of one kind
 
 _log = logger()
 
@@ -75,8 +76,8 @@ class Tending:
         self._mended: dict[tuple[str, int, str], float] = {}
         """When each custodian was last repaired. Its earlier reports are out of date."""
         self._pauses: dict[Hashable, tuple[float, float]] = {}
-        self._unapproved: dict[Kind, CeremonyPlan] = {}
-        """The last ceremony of each kind that had to wait for an admin."""
+        self._unapproved: list[CeremonyPlan] = []
+        """The ceremonies that had to wait for an admin."""
 
     def wake(self) -> None:
         """Start the next round now."""
@@ -185,11 +186,13 @@ class Tending:
 
     async def _order(self, epoch: KeyEpoch, kind: Kind, number: int, target: str = "") -> None:
         """Start a ceremony that the key's policy orders. Custodians check the plan."""
-        other = self._unapproved.get(kind)
+        self._unapproved = [each for each in self._unapproved if self._ceremonies.drives(each.ceremony_id)]
+        # By target, because a custodian could hold up the others' repairs with one of its own.
+        waiting = {each.target: each for each in self._unapproved if each.kind is kind}
+        if target in waiting and waiting[target].key_id == epoch.key_id:
+            raise _waits(waiting[target])
         # Ceremonies that wait must not take all places from those of the operators.
-        if other is not None and self._ceremonies.drives(other.ceremony_id):
-            if other.key_id == epoch.key_id:
-                raise _waits(other)
+        if target in waiting or len(waiting) >= _MAX_WAITING:
             return
         plan = policy_plan(
             await self._certified(epoch),
@@ -212,7 +215,7 @@ class Tending:
             async for progress in steps:
                 # One custodian could hold up all repairs and returns for a week. The ceremony goes on by itself.
                 if progress.waiting:
-                    self._unapproved[plan.kind] = plan
+                    self._unapproved.append(plan)
                     raise _waits(plan)
 
     async def _resume(self) -> None:

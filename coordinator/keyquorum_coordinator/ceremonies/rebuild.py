@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
@@ -57,24 +57,41 @@ class Rebuilding(Driver):
         named = peek_certificate(certificate).plan.roster_digest
         rosters = await self.database.read(lambda session: older_rosters(session, self.roster, named))
         propose = pb.ProposeRequest(plan=self.envelope, certificate=certificate, rosters=rosters, ceremony_keys=True)
-        # A co-holder could claim for a week that its admin must approve. So a repair first tries without admins.
-        asked = await self._propose(propose, patient=plan.kind is Kind.REPLACE)
-        try:
-            await self._rebuild(propose, asked)
-        except OvertakenError:
-            raise
-        except KeyquorumError:
-            if plan.kind is Kind.REPLACE or not _waiting(asked.errors):
-                raise
-            await self._rebuild(propose, await self._propose(propose, patient=True))
+        if plan.kind is Kind.REPLACE:
+            await self._rebuild(propose, await self._propose(propose, lambda _: True))
+        else:
+            await self._repair(propose)
 
-    async def _propose(self, propose: pb.ProposeRequest, *, patient: bool) -> StepAnswers:
+    async def _repair(self, propose: pb.ProposeRequest) -> None:
+        """Try without admins, and again after each approval. A co-holder could claim for a week that it needs one."""
+        tried: set[str] = set()
+
+        def needs_more(answered: Collection[str]) -> bool:
+            return tried.issuperset(answered) or not self._are_enough(answered)
+
+        asked, is_last = await self._propose(propose, lambda _: False), False
+        while True:
+            try:
+                return await self._rebuild(propose, asked)
+            except OvertakenError:
+                raise
+            except KeyquorumError:
+                if is_last or not _waiting(asked.errors):
+                    raise
+            tried.update(asked.answers)
+            asked = await self._propose(propose, needs_more)
+            is_last = needs_more(asked.answers)
+
+    def _are_enough(self, answered: Collection[str]) -> bool:
+        return self.plan.target in answered and self._uncovered(answered) is None
+
+    async def _propose(self, propose: pb.ProposeRequest, patient: Callable[[Collection[str]], bool]) -> StepAnswers:
         plan = self.plan
         return await self.ask(
             Step.PROPOSE,
             [plan.target, *co_holders(plan.quorum, plan.target)],
             lambda link: link.ceremonies.Propose(propose, timeout=phase(plan.kind, Step.PROPOSE).attempt),
-            enough=lambda answered: plan.target in answered and self._uncovered(answered) is None,
+            enough=self._are_enough,
             patient=patient,
         )
 
@@ -149,7 +166,7 @@ class Rebuilding(Driver):
             return response
 
         asked = await self.ask(
-            Step.GIVE, givers, call, enough=lambda answered: self._uncovered(answered) is None, patient=False
+            Step.GIVE, givers, call, enough=lambda answered: self._uncovered(answered) is None, patient=lambda _: False
         )
         given = parse(Step.GIVE, pb.GiveResponse, asked.answers)
         self._check_covered(Step.GIVE, given, asked.errors)

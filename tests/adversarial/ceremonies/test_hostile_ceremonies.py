@@ -352,3 +352,36 @@ async def test_an_admins_rejection_stops_a_replacement(replaced, scenes) -> None
     with pytest.raises(RefusedError, match="rejected"):
         await rebuilt_despite(scene, Kind.REPLACE, Step.PROPOSE, raising(RefusedError(Reason.APPROVAL, "rejected")))
     assert not scene.committee.open(LOST).keystore.epochs()
+
+
+@pytest.mark.parametrize("needed", [LOST, VICTIM])
+async def test_a_repair_that_needs_one_admin_does_not_wait_for_a_liars_too(five, scenes, monkeypatch, needed) -> None:
+    scene = scenes(five)
+    monkeypatch.setattr(scene.committee.open(needed).ceremonies.approvals, "automatic", lambda _: False)
+    note = await rebuilt_despite(scene, Kind.REPAIR, Step.PROPOSE, raising(StateError(Reason.APPROVAL, "my admin")))
+    assert (LIAR in note, needed in note) == (True, False)
+
+
+async def test_a_liar_that_approves_first_does_not_end_the_wait_for_an_honest_admin(five, scenes, monkeypatch) -> None:
+    scene = scenes(five)
+    for name in (LIAR, VICTIM):
+        monkeypatch.setattr(scene.committee.open(name).ceremonies.approvals, "automatic", lambda _: False)
+    with monkeypatch.context() as honest_admin_is_away:
+        honest_admin_is_away.setattr(scene.committee.open(VICTIM).ceremonies.approvals, "decide", lambda *_, **__: None)
+
+        def lie(twin: Twin, answer: object) -> object:
+            honest_admin_is_away.undo()
+            return _of_another_epoch(twin, answer)
+
+        note = await rebuilt_despite(scene, Kind.REPAIR, Step.GIVE, lie)
+    assert (LIAR in note, VICTIM in note) == (True, False)
+
+
+async def test_a_repair_ends_when_the_time_for_approvals_is_over(five, scenes, monkeypatch) -> None:
+    scene = scenes(five)
+    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.APPROVAL_PATIENCE", -3600)
+    approvals = scene.committee.open(LOST).ceremonies.approvals
+    monkeypatch.setattr(approvals, "automatic", lambda _: False)
+    monkeypatch.setattr(approvals, "decide", lambda *_, **__: None)
+    with pytest.raises(StateError, match=f"{LOST}: APPROVAL"):
+        await rebuilt_despite(scene, Kind.REPAIR, Step.GIVE, lambda _, answer: answer)

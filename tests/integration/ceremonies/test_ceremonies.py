@@ -221,6 +221,27 @@ async def test_a_scheduled_ceremony_that_waits_for_an_admin_holds_up_no_other_wo
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_a_custodian_that_does_not_approve_its_own_repair_holds_up_no_other_repair(
+    scene: CeremonyScene, monkeypatch: pytest.MonkeyPatch, has_room: bool
+) -> None:
+    """A hostile one can claim at any time that it has lost an epoch."""
+    monkeypatch.setattr("keyquorum_coordinator.ceremonies.maintenance._FIRST_PAUSE", 0.0)
+    if not has_room:
+        monkeypatch.setattr("keyquorum_coordinator.ceremonies.maintenance._MAX_WAITING", 1)
+    for key_id, name in (("key-1", "is-1"), ("key-2", "no-1")):
+        await scene.generate(key_id)
+        await scene.down(name)
+        await scene.run(await scene.plan(Kind.ROTATE, key_id))
+        await scene.up(name)
+        await until(lambda: all(link.connected for link in scene.running.server.fanout.links.values()))
+    monkeypatch.setattr(scene.committee.nodes["is-1"].ceremonies.approvals, "automatic", lambda _: False)
+    for _ in range(2):
+        await asyncio.wait_for(scene.running.server.tending.look(), 20)
+    assert (await scene.epochs("key-2"))[0].stale == ([] if has_room else ["no-1"])
+    assert scene.running.server.ceremonies.running == 1
+
+
 async def test_a_retired_epoch_stays_while_a_job_runs_on_it(scene: CeremonyScene, clock: Clock) -> None:
     from keyquorum_core.job.manifest import sign_manifest
 
