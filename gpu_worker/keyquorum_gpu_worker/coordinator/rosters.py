@@ -57,7 +57,7 @@ class RosterInUse:
 
     def refresh(self) -> None:
         """Read the file again. Raises the errors of :func:`load_roster`, and :class:`RefusedError` (``ROSTER``) if it
-        was replaced by an older one."""
+        was replaced by an older one, or by another cluster's."""
         if self._clock() >= self.current.expires_at:  # the worker then makes no call that could bring the next one
             self._ask_board()
         try:
@@ -106,14 +106,7 @@ class RosterInUse:
             )
             # The pinned operators can include removed ones, or have a threshold that was raised since.
             self._require_present([operators[name] for name in open_signed_roster(envelope, operators, threshold)[1]])
-            # A pilot cluster can have the same name and operators.
-            if self.current.cluster_id and found.cluster_id != self.current.cluster_id:
-                raise RefusedError(
-                    Reason.ROSTER,
-                    "the roster is for another cluster of the same name",
-                    expected=self.current.cluster_id,
-                    actual=found.cluster_id or "no cluster id",
-                )
+            self._require_same_cluster(found)
         except KeyquorumError as error:
             log.warning("the coordinator has a newer roster that this worker does not accept", **error.as_dict())
             return
@@ -125,6 +118,17 @@ class RosterInUse:
         else:
             self._use(found, on_disk=True)
         log.info("following the cluster's new roster", version=found.version)
+
+    def _require_same_cluster(self, found: Roster) -> None:
+        # A pilot cluster can have the same name and operators.
+        if self.current.cluster_id and found.cluster_id != self.current.cluster_id:
+            raise RefusedError(
+                Reason.ROSTER,
+                "the roster is for another cluster of the same name",
+                expected=self.current.cluster_id,
+                actual=found.cluster_id or "no cluster id",
+                next_step="Save this cluster's roster in the worker's folder. To move to another cluster, restart it.",
+            )
 
     def _require_present(self, signers: Sequence[PublicIdentity]) -> None:
         present = [each.name for each in self.current.operators if each.identity in signers]
@@ -150,4 +154,5 @@ class RosterInUse:
                 logger().warning("could not look for a newer roster on the board", **error.as_dict())
 
     def _use(self, roster: Roster, *, on_disk: bool) -> None:
+        self._require_same_cluster(roster)
         self.current, self._on_disk = roster, on_disk

@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
@@ -137,3 +137,20 @@ async def test_a_running_agent_follows_new_operators_that_its_admin_or_the_board
     for each in (second, dataclasses.replace(second, version=3, previous=second.digest)):
         rosters.follow(sign_roster(each, [new]))
         assert rosters.current == each
+
+
+@pytest.mark.parametrize("pilot", [{"first_roster": "a" * 64}, {"first_roster": "", "oldest_release": ""}])
+async def test_a_roster_on_disk_needs_the_cluster_id_in_use(tmp_path, pilot):
+    cluster = FakeCluster()
+    config = load_config(cluster.worker_dir(tmp_path))
+    rosters, older = RosterInUse(config), cluster.roster
+    first = dataclasses.replace(older, version=2, previous=older.digest, oldest_release=RELEASE)
+    later = dataclasses.replace(first, version=3, previous=first.digest, first_roster=first.cluster_id)
+    config.roster.write_bytes(sign_roster(first, [cluster.operator]))
+    rosters.refresh()
+    config.roster.write_bytes(sign_roster(dataclasses.replace(later, **pilot), [cluster.operator]))
+    with pytest.raises(RefusedError, match="another cluster of the same name"):
+        rosters.refresh()
+    rosters.follow(sign_roster(later, [cluster.operator]))
+    rosters.refresh()
+    assert rosters.current == later
