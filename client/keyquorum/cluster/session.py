@@ -147,7 +147,12 @@ class Session:
             keys = await asyncio.to_thread(unlock, principal.key_file, principal.role, holder, self._passphrase)
         if not principal.actor:
             return keys
-        team = await team_identity(self.changes("owner"), principal.name)
+        try:
+            team = await team_identity(self.changes("owner"), principal.name, keys.identity.public)
+        except RefusedError:
+            # An honest coordinator refuses this call, and says why the caller may not act for that name.
+            await keyring.fetch_keys(self.connection("owner"), self.profile)
+            raise
         if team is None and principal.workload is not None:
             raise RefusedError(Reason.DELEGATION, f"the coordinator does not name the identity of {principal.name}")
         delegate = None if team is None else Delegate(principal.actor, keys.identity.public)  # an heir is none

@@ -17,12 +17,24 @@ if TYPE_CHECKING:
 __all__ = ["KnownDelegates", "team_identity"]
 
 
-async def team_identity(changes: Changes | None, name: str) -> PublicIdentity | None:
-    """The identity of the owner ``name``, if the caller is its delegate. Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
-    reading = None if changes is None else await changes.about_owner(name)  # only the ledger has delegations
-    if reading is None or not reading.team:
+async def team_identity(changes: Changes | None, name: str, me: PublicIdentity) -> PublicIdentity | None:
+    """The identity of the owner ``name``, or None if ``me`` is its heir. Raises ``UNKNOWN_OWNER``, ``DELEGATION`` and
+    ``NO_QUORUM``."""
+    if changes is None:  # only the ledger has delegations
         return None
-    identity, stated = PublicIdentity.from_bytes(reading.team), reading.statements.fingerprint_of(name)
+    reading = await changes.about_owner(name)
+    stated = reading.statements.fingerprint_of(name)
+    if stated == me.fingerprint:
+        return None
+    # A member that takes itself for an heir would sign under its own identity, which changes nothing for the team.
+    if not reading.team:
+        raise RefusedError(
+            Reason.DELEGATION,
+            f"the coordinator does not name the identity of {name}, and you are not its heir",
+            expected=stated,
+            next_step="Try again. If this repeats, tell the cluster's operators: the coordinator may be hostile.",
+        )
+    identity = PublicIdentity.from_bytes(reading.team)
     # The coordinator could pass off an identity of its own as the team's, and with it its own data and jobs.
     if identity.fingerprint != stated:
         message = f"the coordinator names another identity of {name} than the custodians"

@@ -71,13 +71,14 @@ def test_an_unknown_name_is_refused_with_the_names_that_a_quorum_knows(committee
 
 
 def test_the_coordinator_cannot_name_another_identity_as_the_team(committee):
-    real = committee.owner.identity.public
+    real, member = committee.owner.identity.public, Identity.generate().public
 
-    def told(identity):
+    def told(identity, me=member):
         reading = Reading(stated(committee, "alice"), {}, team=identity.to_bytes())
-        return asyncio.run(team_identity(SimpleNamespace(about_owner=AsyncMock(return_value=reading)), "alice"))
+        return asyncio.run(team_identity(SimpleNamespace(about_owner=AsyncMock(return_value=reading)), "alice", me))
 
     assert told(real) == real
+    assert told(real, me=real) is None, "an heir is no delegate"
     refused(Reason.UNKNOWN_OWNER, told, Identity.generate().public)
 
 
