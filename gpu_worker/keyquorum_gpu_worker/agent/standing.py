@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import ended
 from keyquorum_core.changes.owners import withdrawn
 from keyquorum_core.changes.standing import means_revoked, revoked
-from keyquorum_core.changes.statement import Question, Statement, TopicState
-from keyquorum_core.changes.transfers import retired
+from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.transfers import Step, retired, transferred
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
+from keyquorum_core.legacy import revocation_lists
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_protos.v1.changes_pb2 import StateRequest
@@ -31,57 +34,114 @@ __all__ = ["require_standing"]
 async def require_standing(link: Link, roster: Roster, manifest: Manifest, subject: bytes) -> None:
     """Raises :class:`UnavailableError` (``NO_QUORUM``) unless a quorum of ``roster`` states that the service is its
     owner's, and not revoked. ``subject`` is the manifest's digest."""
-    identity, name = manifest.owner_identity, manifest.service.name
-    signer = identity.fingerprint
-    marks = ended(identity, revocation_id(subject)), withdrawn(identity, name), retired(signer), revoked(signer)
-    tags = [each.tag for each in marks]
-    question = Question(secrets.token_hex(16), tuple(sorted(tags)), owner=manifest.owner)
-    answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question_message(question))))
-    found = await asyncio.to_thread(Statements, roster, question, dict(answer.statements), dict(answer.problems))
-    # An agent may be one roster behind.
-    objections = {each: _objection(said, tags, manifest) for each, said in found.under_any_roster.items()}
-    agreeing = [each for each, why in objections.items() if not why]
-    if not roster.quorum_of().is_qualified(agreeing):
-        raise UnavailableError(
-            Reason.NO_QUORUM,
-            f"no quorum of the present custodians confirms service {manifest.owner}/{name}",
-            expected=roster.quorum_of().words(),
-            actual=", ".join(agreeing) or "no custodian",
-            next_step=f"Bring back missing custodians, or ask {manifest.owner} to run `keyquorum service update`.",
-            details={each: why for each, why in (found.problems | objections).items() if why},
+    identity, own_id = manifest.owner_identity, revocation_id(subject)
+    ends = ended(identity, own_id), revocation_lists.revoked(manifest.owner, own_id)
+    withdrawal, revocation = withdrawn(identity, manifest.service.name), revoked(identity.fingerprint)
+    custodians = _Custodians(link, roster, manifest)
+    answer = await custodians.ask([*ends, withdrawal, revocation])
+    # The earlier quorum could bring back a version that its owner has revoked or replaced, also under release 0.2.
+    answer.require(lambda said: not any(_meanings(said, each) for each in ends), "the service was revoked or replaced")
+    answer.require(
+        lambda said: all(_is_later(manifest, until) for until in _meanings(said, withdrawal)),
+        "the services of this name were revoked",
+    )
+    # An inherited service could outlast the revocation of the heir.
+    answer.require(lambda said: bool(said.owner_fingerprint), f"no present owner controls the name {manifest.owner}")
+    if answer.is_stated(lambda said: said.owner_fingerprint == identity.fingerprint):
+        return
+    steps = await custodians.steps_from(identity.fingerprint)
+    # The earlier quorum could sign a service itself, in any owner's name.
+    had_name = await custodians.had_name(steps)
+    answer.require(lambda _: had_name, f"its signer is not {manifest.owner}")
+    # The name can have gone to an owner that has inherited nothing.
+    answer.require(lambda said: said.owner_fingerprint == steps[-1].heir_fingerprint, "its signer's heir has left")
+    # Someone who has left could sign a new service in the old format.
+    answer.require(lambda _: manifest.service.listed, "an heir gets no service of release 0.2")
+    # A thief may have signed it. Only an owner that has handed it over itself has answered for it.
+    if any(each.by_operators for each in steps):
+        answer.require(
+            lambda said: not any(map(means_revoked, _meanings(said, revocation))),
+            "the operators have revoked its signer",
         )
 
 
-def _objection(statement: Statement, tags: Sequence[str], manifest: Manifest) -> str:
-    # The coordinator could ask about something else, so that silence looks like an answer.
-    if {each.tag for each in statement.topics} != set(tags) or statement.owner != manifest.owner:
-        return "its statement answers another question"
-    end, withdrawal, transfer, revocation = map(statement.topic, tags)
-    # The earlier quorum could bring back a version that its owner has revoked or replaced.
-    if end.newest or end.kept:
-        return "the service was revoked or replaced"
-    for digest, until in ((withdrawal.newest, withdrawal.newest_means), (withdrawal.kept, withdrawal.kept_means)):
-        if digest and not _is_later(manifest, until):
-            return "the services of this name were revoked"
-    # An inherited service could outlast the revocation of the heir.
-    if not statement.owner_fingerprint:
-        return f"no present owner controls the name {manifest.owner}"
-    if statement.owner_fingerprint == manifest.owner_identity.fingerprint:
-        return ""
-    return _objection_to_inherited(manifest, transfer, revocation)
+@dataclass(slots=True)
+class _Answer:
+    """The statements for one question that have met every requirement so far, and why the others have not."""
+
+    roster: Roster
+    manifest: Manifest
+    statements: Mapping[str, Statement]
+    problems: dict[str, str]
+
+    def is_stated(self, holds: Callable[[Statement], bool]) -> bool:
+        return self.roster.quorum_of().is_qualified([name for name, said in self.statements.items() if holds(said)])
+
+    def require(self, holds: Callable[[Statement], bool], otherwise: str) -> None:
+        agreeing = {name: said for name, said in self.statements.items() if holds(said)}
+        self.problems |= {name: otherwise for name in self.statements if name not in agreeing}
+        self.statements, owner = agreeing, self.manifest.owner
+        if not self.roster.quorum_of().is_qualified(agreeing):
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"no quorum of the present custodians confirms service {owner}/{self.manifest.service.name}",
+                expected=self.roster.quorum_of().words(),
+                actual=", ".join(agreeing) or "no custodian",
+                next_step=f"Bring back missing custodians, or ask {owner} to run `keyquorum service update`.",
+                details={name: why for name, why in self.problems.items() if name not in agreeing},
+            )
 
 
-def _objection_to_inherited(manifest: Manifest, transfer: TopicState, revocation: TopicState) -> str:
-    # The earlier quorum could sign a service itself, in any owner's name.
-    if not transfer.decided_means.startswith(f"{manifest.owner} "):
-        return f"its signer is not {manifest.owner}"
-    if not manifest.service.listed:
-        return "an heir gets no service of release 0.2"
-    # A thief may have signed it. Only an owner that has handed it over itself has answered for it.
-    is_revoked = means_revoked(revocation.newest_means) or means_revoked(revocation.kept_means)
-    if is_revoked and not transfer.decided_means.endswith(" owner"):
-        return "the operators have revoked its signer"
-    return ""
+@dataclass(frozen=True, slots=True)
+class _Custodians:
+    """Asks the custodians of ``roster`` about one service. Methods raise ``NO_QUORUM``."""
+
+    link: Link
+    roster: Roster
+    manifest: Manifest
+
+    async def ask(self, topics: Sequence[Topic]) -> _Answer:
+        tags = tuple(sorted(each.tag for each in topics))
+        question = Question(secrets.token_hex(16), tags, owner=self.manifest.owner)
+        request = StateRequest(question=question_message(question))
+        sent = to_verify(await self.link.unary(self.link.changes.State, request))
+        found = await asyncio.to_thread(Statements, self.roster, question, dict(sent.statements), dict(sent.problems))
+        # An agent may be one roster behind.
+        answer = _Answer(self.roster, self.manifest, found.under_any_roster, found.problems)
+        # The coordinator could ask about something else, so that silence looks like an answer.
+        answer.require(lambda said: tuple(each.tag for each in said.topics) == tags, "it answers another question")
+        answer.require(lambda said: said.owner == question.owner, "it answers about another owner")
+        return answer
+
+    async def steps_from(self, fingerprint: str) -> list[Step]:
+        steps = list[Step]()
+        while means := await self._decided(retired(fingerprint)):
+            steps.append(Step.parse(means))
+            fingerprint = steps[-1].heir_fingerprint
+        return steps
+
+    async def had_name(self, steps: Sequence[Step]) -> bool:
+        """Whether the signer had the owner's name, or had inherited it, when the first of these steps retired it."""
+        if not steps:
+            return False
+        if steps[0].owner == self.manifest.owner:
+            return True
+        first = await self._decided(transferred(self.manifest.owner))
+        heirs = [each.heir_fingerprint for each in await self.steps_from(first)]
+        return self.manifest.owner_identity.fingerprint in heirs
+
+    async def _decided(self, mark: Topic) -> str:
+        """What a quorum states as the mark's decided meaning. Empty if there is none."""
+        stating = dict[str, list[str]]()
+        for name, said in (await self.ask([mark])).statements.items():
+            stating.setdefault(said.topic(mark.tag).decided_means, []).append(name)
+        return next((means for means, names in stating.items() if self.roster.quorum_of().is_qualified(names)), "")
+
+
+def _meanings(statement: Statement, mark: Topic) -> list[str]:
+    """What the mark means in the ledger, and in a lost log. Empty if neither has it."""
+    state = statement.topic(mark.tag)
+    return [means for digest, means in ((state.newest, state.newest_means), (state.kept, state.kept_means)) if digest]
 
 
 def _is_later(manifest: Manifest, until: str) -> bool:

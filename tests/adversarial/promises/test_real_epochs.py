@@ -18,9 +18,7 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
-from keyquorum_core.changes.standing import _LIFTED, _REVOKED, revoked
-from keyquorum_core.changes.statement import Question, TopicState
-from keyquorum_core.changes.transfers import Step, retired
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.datasets.header import Description, make_header
@@ -34,7 +32,6 @@ from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.protocol import Leaf, LeaseTerms, encode_share, share_info, sign_answer
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
-from keyquorum_gpu_worker.agent import standing
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.epochs import _is_real, confirm, rules_of
@@ -247,37 +244,6 @@ async def test_a_quorum_of_an_earlier_rule_cannot_choose_an_agents_service(older
         await fails(Reason.NO_QUORUM, lease(liars))
     finally:
         await agent.close()
-
-
-@pytest.mark.parametrize(
-    ("by_operators", "signer", "heir", "runs"),
-    [
-        (True, "", "b" * 64, True),
-        (True, _LIFTED, "b" * 64, True),
-        (False, _REVOKED, "b" * 64, True),
-        (True, _REVOKED, "b" * 64, False),
-        (False, "", "", False),
-    ],
-    ids=["recovered", "lifted", "handed over, then revoked", "stolen and recovered", "revoked heir"],
-)
-async def test_revocations_end_an_inherited_service(older, monkeypatch, by_operators, signer, heir, runs):
-    """The statements are imitated, because a transfer takes a week."""
-    await next_roster(older, oldest_release=RELEASE)
-    roster, alice = older.committee.roster, older.committee.owner.identity.public
-    step = Step("alice", "bob", "b" * 64, by_operators)
-    marks = {retired(alice.fingerprint).tag: str(step), revoked(alice.fingerprint).tag: signer}
-
-    def statements(roster, question, *_):
-        topics = {tag: TopicState(tag) for tag in question.topics}
-        for tag in filter(marks.get, question.topics):
-            topics[tag] = TopicState(tag, "c" * 64, marks[tag], "c" * 64, marks[tag])
-        said = SimpleNamespace(topics=topics.values(), topic=topics.get, owner="alice", owner_fingerprint=heir)
-        return SimpleNamespace(under_any_roster={each.id: said for each in roster.custodians}, problems={})
-
-    monkeypatch.setattr(standing, "Statements", statements)
-    service = SimpleNamespace(owner="alice", owner_identity=alice, service=SimpleNamespace(name="model", listed=True))
-    asked = standing.require_standing(WorkerLink(older), roster, service, bytes(32))
-    await (asked if runs else fails(Reason.NO_QUORUM, asked))
 
 
 async def test_a_worker_gets_no_list_of_owners(older):

@@ -1,0 +1,155 @@
+"""Promise: agents and commands follow transfers as the custodians' gate does. The ledger and statements are real."""
+
+import os
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.cluster.files.keyfiles import PublicKeys
+from keyquorum_coordinator.api.acting import Acting
+from keyquorum_core.changes.owners import ListedService, ServiceValue
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.waiting import Waited
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.job.service import revocation_id
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.roster import RELEASE
+from keyquorum_custodian.release.rights import Rights
+from keyquorum_custodian.trust.owners import add_owner
+from keyquorum_gpu_worker.agent.standing import require_standing
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster, older
+from tests.adversarial.promises.test_real_epochs import WorkerLink
+from tests.support.scenes.changes import acceptance, owners_change
+
+__all__ = ["older"]
+
+
+class Owners:
+    """Alice is the present owner. The custodians' keys end each waiting period at once."""
+
+    def __init__(self, scene):
+        self.scene, self.committee, self.alice = scene, scene.committee, scene.committee.owner
+        self._revocations = None
+
+    def new(self, name):
+        return replace(self.alice, name=name, identity=Identity.generate())
+
+    async def enter(self, *contents):
+        for each in contents:
+            await self.scene.running.server.changes.enter(each)
+        await self.scene.running.server.changes.take_offers(decide=True)
+
+    async def transfer(self, giver, heir, *, by_operators=False):
+        committee, now = self.committee, int(time.time())
+        value = Transfer(giver.name, giver.identity.public, heir.name, heir.identity.public.fingerprint, by_operators)
+        signer = committee.operator if by_operators else giver
+        content = sign_bulletin(value.change(committee.roster, now), [signer.identity])
+        digest, quorum = name_of(content).digest, [node.identity for node in committee.nodes.values()][:2]
+        words = [Waited(digest, each.public.fingerprint).sign(each, committee.roster, now) for each in quorum]
+        await self.enter(content, acceptance(committee, heir, content), *words)
+
+    async def revoke(self, keys, how="revoked"):
+        now, before = int(time.time()), self._revocations
+        entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "stolen", "at": now}
+        body = {"revoked": [], "lifted": [], how: [entry]}
+        place = {"cluster_id": self.committee.roster.cluster_id, "replaces": before.digest if before else ""}
+        self._revocations = Bulletin("demo", "revocations", 2 if before else 1, now, now + 9999, body, **place)
+        await self.enter(sign_bulletin(self._revocations, [self.committee.operator.identity]))
+
+    async def service(self, signer, owner="alice", *, listed=True, entered=True):
+        now, subject, identity = int(time.time()), os.urandom(32), signer.identity.public
+        if listed and entered:
+            services = (ListedService(revocation_id(subject), now, now + 9999),)
+            value = ServiceValue(owner=owner, identity=identity, name="model", services=services)
+            await self.enter(owners_change(self.committee, signer.identity, value))
+        service = SimpleNamespace(name="model", listed=listed)
+        return SimpleNamespace(owner=owner, owner_identity=identity, issued_at=now, service=service), subject
+
+    def gate_serves(self, service):
+        node, manifest = self.committee.nodes["ch-1"], service[0]
+        try:
+            node.control.require_signature(manifest.owner, manifest.owner_identity, node.withdrawn.current())
+            Rights(node.changes, node.gate.revoked_grants).require_service(*service)
+        except KeyquorumError:
+            return False
+        return True
+
+    async def expect(self, service, *, runs):
+        assert self.gate_serves(service) is runs
+        asked = require_standing(WorkerLink(self.scene), self.committee.roster, *service)
+        await (asked if runs else fails(Reason.NO_QUORUM, asked))
+
+
+@pytest.fixture
+async def owners(older):
+    await next_roster(older, oldest_release=RELEASE)
+    return Owners(older)
+
+
+@pytest.mark.parametrize("by_operators", [(False, False), (True, False), (False, True)])
+async def test_a_revoked_signer_counts_only_if_owners_have_signed_every_step(owners, by_operators):
+    first, second = owners.new("alice"), owners.new("alice")
+    service = await owners.service(first)
+    await owners.transfer(first, second, by_operators=by_operators[0])
+    await owners.transfer(second, owners.alice, by_operators=by_operators[1])
+    await owners.expect(service, runs=True)
+    await owners.revoke(first)
+    await owners.expect(service, runs=not any(by_operators))
+    await owners.revoke(first, "lifted")
+    await require_standing(WorkerLink(owners.scene), owners.committee.roster, *service)
+
+
+async def test_what_an_heir_has_signed_for_a_name_passes_to_the_next_heir(owners):
+    dora, bob, erin = map(owners.new, ("dora", "bob", "erin"))
+    await owners.transfer(dora, bob)
+    service, strangers = await owners.service(bob, "dora"), await owners.service(erin, "dora")
+    await owners.transfer(bob, owners.alice)
+    await owners.transfer(erin, owners.alice)
+    await owners.expect(service, runs=True)
+    await owners.expect(strangers, runs=False)
+    await owners.expect(await owners.service(dora, "dora", listed=False), runs=False)
+    await owners.revoke(owners.alice)
+    await owners.expect(service, runs=False)
+
+
+async def test_a_later_owner_of_a_name_gets_no_services_of_the_earlier_ones(owners):
+    first = owners.new("alice")
+    service = await owners.service(first)
+    await owners.transfer(first, owners.new("alice"))
+    await owners.expect(service, runs=False)
+
+
+async def test_a_service_of_the_last_release_runs_unless_it_was_revoked_then(older):
+    owners = Owners(older)
+    kept, ended = [await owners.service(owners.alice, listed=False) for _ in range(2)]
+    revocation = GrantRevocation("demo", "alice", revocation_id(ended[1])).sign(owners.alice.identity)
+    for node in older.committee.nodes.values():
+        node.gate.revoked_grants.add(revocation, int(time.time()))
+    await next_roster(older, oldest_release=RELEASE)
+    await owners.enter()
+    await owners.expect(kept, runs=True)
+    await owners.expect(ended, runs=False)
+
+
+async def test_the_coordinator_cannot_make_a_caller_take_itself_for_an_heir(owners, monkeypatch):
+    """Alice would sign under her own identity, and report the change as one of the lab."""
+    lab = owners.new("lab")
+    public = PublicKeys("lab", "owner", lab.identity.public, lab.recipient.public).to_bytes()
+    for name in owners.committee.ids:
+        add_owner(owners.committee.directory(name) / "owners", public)
+    monkeypatch.setenv("KEYQUORUM_FOR", "lab")
+
+    async def as_heir(self, peer, name):
+        return replace(peer, name=name, actor=peer.name)
+
+    async with connect(owners.scene) as client:
+        error = await fails(Reason.UNKNOWN_OWNER, client.team_add("alice", until="1h"))
+        assert "may not act for lab" in error.message
+        monkeypatch.setattr(Acting, "_owner", as_heir)
+        await fails(Reason.DELEGATION, client.team_add("alice", until="1h"))
+        await fails(Reason.DELEGATION, client.grant_revoke("a" * 32))
