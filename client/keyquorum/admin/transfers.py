@@ -105,7 +105,7 @@ class TransferMethods:
         candidates = {present, *(step.heir_fingerprint for _, step in steps[-1:])} - {""}
         if profile.operator is not None:
             candidates |= {*await stated_owners(self._session, name), *shown(await claimed_owners(self._session, name))}
-        if profile.owner is not None and name == profile.owner.name:
+        if profile.owner is not None and name == profile.owner.name and not profile.owner.actor:
             candidates.add((await self._session.unlocked("owner")).identity.public.fingerprint)
         if not candidates:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the cluster has no owner {name}", next_step="Check the name.")
