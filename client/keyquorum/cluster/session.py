@@ -24,7 +24,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.roster import require_in_date
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.claimed import ignored, to_verify
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord, MadeFor
@@ -150,8 +150,9 @@ class Session:
         try:
             team = await team_identity(self.changes("owner"), principal.name, keys.identity.public)
         except RefusedError:
-            # An honest coordinator refuses this call, and says why the caller may not act for that name.
-            await keyring.fetch_keys(self.connection("owner"), self.profile)
+            # An honest coordinator refuses this call, and says why. A workload has learned that from its login.
+            if principal.workload is None:
+                ignored(await keyring.fetch_keys(self.connection("owner"), self.profile))
             raise
         if team is None and principal.workload is not None:
             raise RefusedError(Reason.DELEGATION, f"the coordinator does not name the identity of {principal.name}")
