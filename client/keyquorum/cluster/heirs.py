@@ -11,6 +11,7 @@ from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.errors import Reason, RefusedError
 
 if TYPE_CHECKING:
+    from keyquorum_core.changes.topics import Topic
     from keyquorum_core.changes.transfers import Step
 
 __all__ = ["earlier_identities", "is_own", "order_deletion", "require_own", "require_sealer", "steps_from", "steps_of"]
@@ -21,7 +22,7 @@ async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
     from keyquorum_core.changes.transfers import Step, retired
 
     steps = list[Step]()
-    while means := (await changes.read([retired(fingerprint)])).statements.newest(retired(fingerprint)).means:
+    while means := await _meaning(changes, retired(fingerprint)):
         steps.append(Step.parse(means))
         fingerprint = steps[-1].heir_fingerprint
     return steps
@@ -31,7 +32,14 @@ async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
     """The transfers that lead to the owner that controls this name, each with the identity that it retired."""
     from keyquorum_core.changes.transfers import transferred
 
-    first = (await changes.read([transferred(name)])).statements.newest(transferred(name)).means
+    return await _chain(changes, await _meaning(changes, transferred(name)))
+
+
+async def _meaning(changes: Changes, mark: Topic) -> str:
+    return (await changes.read([mark])).statements.newest(mark).means
+
+
+async def _chain(changes: Changes, first: str) -> list[tuple[str, Step]]:
     steps = await steps_from(changes, first) if first else []
     return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
 
@@ -107,12 +115,17 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
     return any(each.heir_fingerprint == signer.fingerprint for each in steps)
 
 
-async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity]:
-    """The retired identities that had this name, or had inherited it."""
-    from keyquorum_core.changes.transfers import Transfer, transfer_topic
+async def earlier_identities(changes: Changes, name: str, *, all_chains: bool = False) -> list[PublicIdentity]:
+    """The retired identities that had this name, or had inherited it. With ``all_chains``, also those that the name's
+    present chain lacks. They can have other heirs."""
+    from keyquorum_core.changes.transfers import Transfer, displaced, transfer_topic, transferred
     from keyquorum_core.operators.bulletin import peek_bulletin
 
-    topics = [transfer_topic(fingerprint) for fingerprint, _ in await steps_of(changes, name)]
+    first, steps = await _meaning(changes, transferred(name)), dict[str, "Step"]()
+    while first:
+        steps.update(await _chain(changes, first))
+        first = await _meaning(changes, displaced(first)) if all_chains else ""
+    topics = list(map(transfer_topic, steps))
     if not topics:
         return []
     reading = await changes.read(topics, contents=True)

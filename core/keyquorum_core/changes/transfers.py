@@ -33,6 +33,7 @@ __all__ = [
     "Step",
     "Transfer",
     "acceptance_topic",
+    "displaced",
     "heirs_name",
     "judge_acceptance",
     "judge_transfer",
@@ -76,6 +77,11 @@ def retired(fingerprint: str) -> Topic:
 def transferred(name: str) -> Topic:
     """The mark that means the identity from which the steps lead to the owner that controls this name."""
     return Topic("transferred", name)
+
+
+def displaced(fingerprint: str) -> Topic:
+    """The mark that means the identity in whose place this one came into the mark :func:`transferred`."""
+    return Topic("displaced", fingerprint)
 
 
 def recovered(name: str) -> Topic:
@@ -328,6 +334,9 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
     # A second transfer must not hide that operators ordered an earlier one.
     if all(step.heir_fingerprint != own for step, _ in steps):
         marks[transferred(found.owner)] = own
+        # The grants and services of the earlier chain go on, so their heir must be able to find them.
+        if first is not None:
+            marks[displaced(own)] = first.means
     if found.by_operators:
         marks[recovered(found.owner)] = ""
     return marks

@@ -153,3 +153,17 @@ async def test_the_coordinator_cannot_make_a_caller_take_itself_for_an_heir(owne
         monkeypatch.setattr(Acting, "_owner", as_heir)
         await fails(Reason.DELEGATION, client.team_add("alice", until="1h"))
         await fails(Reason.DELEGATION, client.grant_revoke("a" * 32))
+
+
+async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners):
+    """The operators recover three keys that Alice has lost. Each transfer begins a chain of its own."""
+    earlier = [owners.new("alice") for _ in range(3)]
+    services = [await owners.service(each) for each in earlier]
+    for each in earlier:
+        recovery = Transfer("alice", each.identity.public, "alice", owners.alice.identity.public.fingerprint, True)
+        owners.committee.nodes["ch-1"].control.require_credible(recovery)
+        await owners.transfer(each, owners.alice, by_operators=True)
+    assert list(map(owners.gate_serves, services)) == [True] * 3
+    async with connect(owners.scene) as client:
+        await client.service_revoke("model")
+    assert list(map(owners.gate_serves, services)) == [False] * 3

@@ -60,8 +60,10 @@ export function endOfTransfer(state, digest) {
   const means = [step.owner, step.heir, step.heir_fingerprint, step.by_operators ? "operators" : "owner"].join(" ");
   const marks = [mark("waiting", digest, null, "over"), mark("retired", step.fingerprint, null, means)];
   marks.push(mark("heir", step.heir_fingerprint, null, step.heir));
-  if (!state.line(state.get("transferred", step.owner)?.means).includes(step.fingerprint)) {
+  const first = state.get("transferred", step.owner)?.means;
+  if (!state.line(first).includes(step.fingerprint)) {
     marks.push(mark("transferred", step.owner, null, step.fingerprint));
+    if (first) marks.push(mark("displaced", step.fingerprint, null, first));
   }
   if (step.by_operators) marks.push(mark("recovered", step.owner));
   return marks;
