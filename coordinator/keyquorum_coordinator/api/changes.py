@@ -21,7 +21,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, only_the_teams_key
-from keyquorum_core.changes.owners import DataSetValue, Notice, Withdrawal, open_owners
+from keyquorum_core.changes.owners import DataSetValue, Notice, ServiceValue, Withdrawal, open_owners
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import DataSetHeader
@@ -225,6 +225,9 @@ def _may_read(peer: Peer, row: ChangeRow) -> bool:
     # A delegate could read the manifest in the newest request of its team or of a colleague.
     if peer.delegation is not None and row.kind == ApprovalRequest.KIND:
         return (row.owner, ApprovalRequest.of(row.content).delegate) == (peer.name, peer.actor)
+    # An agent checks that its service is listed. The list has only ids and dates.
+    if peer.role == "worker" and row.kind == ServiceValue.KIND:
+        return True
     if row.owner and row.kind not in _PUBLIC:
         return (peer.role, peer.name) == ("owner", row.owner)
     return peer.role == "operator" or row.kind in _PUBLIC

@@ -9,19 +9,21 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import ended
-from keyquorum_core.changes.owners import withdrawn
+from keyquorum_core.changes.owners import ServiceValue, withdrawn
 from keyquorum_core.changes.standing import means_revoked, revoked
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Step, retired, transferred
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy import revocation_lists
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_protos.v1.changes_pb2 import StateRequest
@@ -33,18 +35,25 @@ __all__ = ["require_standing"]
 
 async def require_standing(link: Link, roster: Roster, manifest: Manifest, subject: bytes) -> None:
     """Raises :class:`UnavailableError` (``NO_QUORUM``) unless a quorum of ``roster`` states that the service is its
-    owner's, and not revoked. ``subject`` is the manifest's digest."""
+    owner's, listed and not revoked. ``subject`` is the manifest's digest."""
     identity, own_id = manifest.owner_identity, revocation_id(subject)
     ends = ended(identity, own_id), revocation_lists.revoked(manifest.owner, own_id)
     withdrawal, revocation = withdrawn(identity, manifest.service.name), revoked(identity.fingerprint)
     custodians = _Custodians(link, roster, manifest)
-    answer = await custodians.ask([*ends, withdrawal, revocation])
+    listing = Topic(ServiceValue.KIND, manifest.service.name, identity)
+    answer = await custodians.ask([*ends, withdrawal, revocation, listing], contents=manifest.service.listed)
     # The earlier quorum could bring back a version that its owner has revoked or replaced, also under release 0.2.
     answer.require(lambda said: not any(_meanings(said, each) for each in ends), "the service was revoked or replaced")
     answer.require(
         lambda said: all(_is_later(manifest, until) for until in _meanings(said, withdrawal)),
         "the services of this name were revoked",
     )
+    # A retired key could sign a new service, and the coordinator could run one that it has reported as failed.
+    if manifest.service.listed:
+        answer.require(
+            lambda said: own_id in answer.services_in(said.topic(listing.tag).decided),
+            "its decided list lacks the service, or the coordinator did not send that list",
+        )
     # An inherited service could outlast the revocation of the heir.
     answer.require(lambda said: bool(said.owner_fingerprint), f"no present owner controls the name {manifest.owner}")
     if answer.is_stated(lambda said: said.owner_fingerprint == identity.fingerprint):
@@ -73,6 +82,17 @@ class _Answer:
     manifest: Manifest
     statements: Mapping[str, Statement]
     problems: dict[str, str]
+    contents: Mapping[str, bytes]
+    """The changes that the coordinator sent, NOT VERIFIED."""
+
+    def services_in(self, digest: str) -> set[str]:
+        """The ids in the list with this digest. Empty if the coordinator did not send it."""
+        with suppress(KeyquorumError):
+            change = peek_bulletin(self.contents.get(digest, b""))
+            # The coordinator could send a list that the ledger lacks.
+            if change.digest == digest:
+                return ServiceValue.read(change).ids
+        return set()
 
     def is_stated(self, holds: Callable[[Statement], bool]) -> bool:
         return self.roster.quorum_of().is_qualified([name for name, said in self.statements.items() if holds(said)])
@@ -100,14 +120,14 @@ class _Custodians:
     roster: Roster
     manifest: Manifest
 
-    async def ask(self, topics: Sequence[Topic]) -> _Answer:
+    async def ask(self, topics: Sequence[Topic], *, contents: bool = False) -> _Answer:
         tags = tuple(sorted(each.tag for each in topics))
         question = Question(secrets.token_hex(16), tags, owner=self.manifest.owner)
-        request = StateRequest(question=question_message(question))
+        request = StateRequest(question=question_message(question), contents=contents)
         sent = to_verify(await self.link.unary(self.link.changes.State, request))
         found = await asyncio.to_thread(Statements, self.roster, question, dict(sent.statements), dict(sent.problems))
         # An agent may be one roster behind.
-        answer = _Answer(self.roster, self.manifest, found.under_any_roster, found.problems)
+        answer = _Answer(self.roster, self.manifest, found.under_any_roster, found.problems, dict(sent.contents))
         # The coordinator could ask about something else, so that silence looks like an answer.
         answer.require(lambda said: tuple(each.tag for each in said.topics) == tags, "it answers another question")
         answer.require(lambda said: said.owner == question.owner, "it answers about another owner")

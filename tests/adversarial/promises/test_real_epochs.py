@@ -16,7 +16,7 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.owners import Withdrawal
+from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.hpke import RecipientKey, seal
@@ -228,15 +228,23 @@ async def test_a_quorum_of_an_earlier_rule_cannot_choose_an_agents_service(older
     alice = committee.owner.identity
     agent = Leasing(agents_config(scene, tmp_path / "agent"), "agent-1")
 
+    async def listed(signer):
+        liars = EarlierQuorum(committee, certificate, earlier, signer)
+        entry = ListedService(revocation_id(liars.subject), liars.manifest.issued_at, liars.manifest.not_after)
+        value = ServiceValue(owner="alice", identity=signer.public, name="model", services=(entry,))
+        await scene.running.server.changes.enter(owners_change(committee, signer, value))
+        await scene.running.server.changes.take_offers(decide=True)
+        return liars
+
     async def lease(liars):
         agent._stub, agent.link.stream = liars, liars.stream
         await agent.fetch("alice/model")
         assert (await agent.lease())[0].key(0) == liars.root
 
     try:
-        await lease(liars := EarlierQuorum(committee, certificate, earlier, alice))
+        await lease(liars := await listed(alice))
         if case == "a stranger's":
-            liars = EarlierQuorum(committee, certificate, earlier, Identity.generate())
+            liars = await listed(Identity.generate())
         else:
             what = {"ends": (revocation_id(liars.subject),)} if case == "ended by its id" else {"service": "model"}
             value = Withdrawal(owner="alice", identity=alice.public, **what)

@@ -167,3 +167,22 @@ async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners
     async with connect(owners.scene) as client:
         await client.service_revoke("model")
     assert list(map(owners.gate_serves, services)) == [False] * 3
+
+
+async def test_an_agent_runs_only_what_the_ledger_lists(owners, monkeypatch):
+    first = owners.new("alice")
+    await owners.service(first)
+    await owners.transfer(first, owners.alice)
+    await owners.expect(await owners.service(owners.alice, entered=False), runs=False)
+    late = await owners.service(first, entered=False)
+    await owners.expect(late, runs=False)
+    services = (ListedService(revocation_id(late[1]), late[0].issued_at, 2**32),)
+    value = ServiceValue(owner="alice", identity=first.identity.public, name="model", services=services)
+
+    async def with_another_list(self, method, request):
+        answer = await method(request)
+        answer.contents.update(dict.fromkeys(answer.contents, owners_change(owners.committee, first.identity, value)))
+        return answer
+
+    monkeypatch.setattr(WorkerLink, "unary", with_another_list)
+    await owners.expect(late, runs=False)
