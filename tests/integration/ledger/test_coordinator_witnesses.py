@@ -390,7 +390,7 @@ async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path, mon
         await alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
         await running.server.witnesses._ready.wait()
         # A later round of cosigning could bring the checkpoint before the request does.
-        monkeypatch.setattr(running.server.witnesses, "_round_for_proofs", AsyncMock(return_value=True))
+        monkeypatch.setattr(running.server.witnesses, "_round", AsyncMock(return_value=True))
         events = await alice.open(job)
         assert outcomes(events) == dict.fromkeys(committee.custodians, "share")
         first, hedged = committee.custodians["jp-1"].requests
@@ -433,7 +433,7 @@ async def test_a_slow_custodian_delays_no_proof_and_its_cosignature_still_counts
     await until_cosigned(b"second", {"ch-1", "is-1"})
     await until_cosigned(b"third", {"ch-1", "is-1"})
 
-    monkeypatch.setattr(scene.witnesses, "_round_for_proofs", AsyncMock(return_value=True))
+    monkeypatch.setattr(scene.witnesses, "_round", AsyncMock(return_value=True))
     monkeypatch.setattr(rounds.Round, "answered", answered)
     for each in reversed(late):
         answered(*each)

@@ -145,7 +145,6 @@ class Witnesses:
         self._kept_back: SignedCheckpoint | None = None  # from a hurried round; releases do not bring it either
         self._cosigning = 0  # the size of the checkpoint in the round that is under way
         self._cosigned_last: set[str] = set()
-        self._conflicted = False
         self._contents = contents
         self._decided_at = -math.inf
         self._tail: tuple[tuple[int, int], list[bytes], list[bytes]] = ((0, 0), [], [])
@@ -465,13 +464,15 @@ class Witnesses:
 
     async def decide(self, question: Question | None = None) -> dict[str, bytes]:
         """Have the newest leaves cosigned now, and then :meth:`show` the cosignatures."""
-        done = await self._round()
-        if self._conflicted:
-            done = await self._round()
-        if not done:
+        for _ in range(2):
+            target, asked = await self._tell(cosign=True)
+            cosigners = await self._collect(target, asked, tell=False)
+            if not asked.conflicted:
+                break
+        if not cosigners:
             return {}
         # All custodians together decide without the witnesses, which limit how often they may be asked.
-        if self.ask_independent is not None and self._cosigned_last != self._fanout.links.keys():
+        if self.ask_independent is not None and cosigners != self._fanout.links.keys():
             await self.ask_independent()
         for place in self._places.values():
             place.heard.clear()  # every cosignature counts now, however recent the one before it is
@@ -538,7 +539,7 @@ class Witnesses:
             self._hurried.clear()
             done, self._cosigning = False, self._sequencer.latest.checkpoint.size
             with _errors_logged():
-                done = await self._round_for_proofs(tasks, tell=tell)
+                done = await self._round(tasks, tell=tell)
                 self._kept_back = self._sequencer.witnessed if done and not tell else None
                 await self._cosignatures.keep()
             self._cosigning = 0
@@ -589,20 +590,17 @@ class Witnesses:
             for task in waiting:
                 task.cancel()
 
-    async def _round(self) -> bool:
-        """Ask all custodians to cosign the newest checkpoint. Returns whether a quorum did."""
-        target, asked = await self._tell(cosign=True)
-        return await self._collect(target, asked, tell=False)
+    async def _round(self, tasks: asyncio.TaskGroup, *, tell: bool) -> bool:
+        """Ask all custodians to cosign the newest checkpoint. Returns whether a quorum did.
 
-    async def _round_for_proofs(self, tasks: asyncio.TaskGroup, *, tell: bool) -> bool:
-        """As :meth:`_round`, but a slow custodian delays no proof. One of ``tasks`` still takes its cosignature,
-        because a decision may need it."""
+        A slow custodian delays no proof. One of ``tasks`` still takes its cosignature, which a decision may need."""
         target, asked = await self._tell(cosign=True)
 
         async def collect() -> bool:
+            done = False
             with _errors_logged():
-                return await self._collect(target, asked, tell=tell)
-            return False
+                done = bool(await self._collect(target, asked, tell=tell))
+            return done
 
         whole = tasks.create_task(collect())
         while True:
@@ -616,21 +614,21 @@ class Witnesses:
                     await self._publish(target, lines)
                     return True
 
-    async def _collect(self, target: SignedCheckpoint, asked: Round, *, tell: bool) -> bool:
-        """Wait for all answers, and publish them if they are a quorum's. With ``tell``, the custodians get them too."""
+    async def _collect(self, target: SignedCheckpoint, asked: Round, *, tell: bool) -> set[str]:
+        """Wait for all answers and publish them; with ``tell`` also to the custodians. Returns those that have
+        cosigned, or none if they are no quorum."""
         await asked.wait()
         await self._look_at(asked.refusals)
         lines = self._verified(target, asked.lines)
         self._cosigned_last = set(lines)
-        self._conflicted = asked.conflicted
         if not self._fanout.quorum.is_qualified(lines):
             refusals = {name: f"{error.reason}: {error.message}" for name, error in asked.refusals.items()}
             _log.warning("ledger.no_quorum", size=target.checkpoint.size, cosigned=sorted(lines), refused=refusals)
-            return False
+            return set()
         await self._publish(target, lines)
         if tell:
             await self._tell(cosign=False)
-        return True
+        return set(lines)
 
     async def _publish(self, target: SignedCheckpoint, lines: Mapping[str, Sequence[NoteSignature]]) -> None:
         """Store a quorum's verified cosignatures, and wake the callers that wait for a proof."""
