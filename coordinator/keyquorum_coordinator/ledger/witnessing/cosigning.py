@@ -597,10 +597,10 @@ class Witnesses:
         target, asked = await self._tell(cosign=True)
 
         async def collect() -> bool:
-            done = False
+            cosigners = set[str]()
             with _errors_logged():
-                done = bool(await self._collect(target, asked, tell=tell))
-            return done
+                cosigners = await self._collect(target, asked, tell=tell)
+            return bool(cosigners)
 
         whole = tasks.create_task(collect())
         while True:
