@@ -66,6 +66,16 @@ class _Progress:
         return copied if self.read is None else min(copied, self.read)
 
 
+@dataclass(frozen=True, slots=True)
+class _Sent:
+    """A segment on its way. If it ``has_changes``, the custodian may read only a part of it."""
+
+    first: int
+    end: int
+    has_changes: bool
+    answer: Awaitable[pb.KeepResponse]
+
+
 class Copies:
     """Passes leaves on. ``accepted`` returns the size of the newest checkpoint that a custodian got.
 
@@ -143,24 +153,7 @@ class Copies:
             if progress is None or progress.connection != link.connections:
                 found = await link.ledger_copies.Newest(pb.NewestRequest(log=self._name), timeout=_ANSWER_SECONDS)
                 progress = self._progress[link.id] = _Progress(link.connections, found.end, _read(found))
-            size = self._accepted(link)
-            while (first := progress.wanted(size)) < size:
-                segment = await self._cut(first, size)
-                message = _message(self._name, segment)
-                if progress.read is not None:
-                    message.contents.extend(await self._contents(segment.leaves[max(0, progress.read - first) :]))
-                keeping = link.ledger_copies.Keep(message, timeout=_ANSWER_SECONDS)
-                if segment.end < size:  # read the next segment while the custodian verifies this one
-                    with contextlib.suppress(KeyquorumError):  # the next turn reports it
-                        await self._cut(segment.end, size)
-                kept = await keeping
-                if progress.behind or kept.read < kept.accepted:
-                    self._behind(link, kept.read)
-                progress.behind, progress.keeps_tails = kept.read < kept.accepted, kept.keeps_tails
-                progress.end, progress.read, progress.early = kept.end, _read(kept), 0
-                if progress.wanted(size) <= first:
-                    break
-                size = self._accepted(link)  # during a long catch-up, the custodian forgets older checkpoints
+            await self._pass_on(link, progress)
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:
                 self._progress[link.id] = _Progress(link.connections, -1)
@@ -170,6 +163,38 @@ class Copies:
                 raise refused from None
             progress.early += 1
             self.wake(link)
+
+    async def _pass_on(self, link: Link, progress: _Progress) -> None:
+        """Send segments until the custodian needs no more, or takes none."""
+        size = self._accepted(link)
+        ahead: _Sent | None = None
+        while (first := progress.wanted(size)) < size:
+            early = ahead if ahead is not None and ahead.first == first else None
+            sent, ahead = early or await self._send(link, progress, first, size), None
+            # The next segment travels while the custodian verifies this one. It keeps no copies of leaves that are
+            # so old, so the wrong order loses nothing.
+            with contextlib.suppress(KeyquorumError):  # the next turn reports it
+                if sent.end + _AT_ONCE <= size - KEPT_LEAVES and not sent.has_changes:
+                    ahead = await self._send(link, progress, sent.end, size)
+                elif sent.end < size:
+                    await self._cut(sent.end, size)
+            kept = await sent.answer
+            if progress.behind or kept.read < kept.accepted:
+                self._behind(link, kept.read)
+            progress.behind, progress.keeps_tails = kept.read < kept.accepted, kept.keeps_tails
+            progress.end, progress.read, progress.early = kept.end, _read(kept), 0
+            # An early segment may have overtaken the one before it. It is then sent again.
+            if progress.wanted(size) <= first and early is None:
+                return
+            size = self._accepted(link)  # during a long catch-up, the custodian forgets older checkpoints
+
+    async def _send(self, link: Link, progress: _Progress, first: int, size: int) -> _Sent:
+        segment = await self._cut(first, size)
+        message = _message(self._name, segment)
+        if progress.read is not None:
+            message.contents.extend(await self._contents(segment.leaves[max(0, progress.read - first) :]))
+        answer = link.ledger_copies.Keep(message, timeout=_ANSWER_SECONDS)
+        return _Sent(first, segment.end, bool(message.contents), answer)
 
     async def _cut(self, first: int, size: int) -> Segment:
         """The segment that begins with this leaf; custodians usually need the same one."""

@@ -37,6 +37,7 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
         self._witness = node.witness
         self._node = node
         self._description = Description(node)
+        self._reading = asyncio.Lock()
         self._reader = node.reader
         self._copies = LeafCopies(node.config.path(FILE))
 
@@ -83,8 +84,9 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
         segment = Segment(
             request.first, tuple(request.leaves), request.size, tuple(request.before), tuple(request.after)
         )
-        tree = await asyncio.to_thread(segment.verify, root)
-        self._reader.take(segment, tree, tuple(request.contents))
+        async with self._reading:  # in the order of arrival, because the reader takes no segment after a gap
+            tree = await asyncio.to_thread(segment.verify, root)
+            self._reader.take(segment, tree, tuple(request.contents))
         if segment.end > request.size - MAX_LEAVES:
             first, end = await asyncio.to_thread(self._copies.keep, request.log, segment.first, segment.leaves)
         else:  # later ones would replace these copies at once
