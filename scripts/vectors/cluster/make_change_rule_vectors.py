@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from keyquorum_core.changes import handover, owners, waiting
+from keyquorum_core.changes import handover, owners, transfers, waiting
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegated, sealer, undated
 from keyquorum_core.changes.rules import leaf_of, name_of
@@ -15,6 +15,7 @@ from keyquorum_core.job.data_notice import DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
+from scripts.vectors.cluster.make_transfer_vectors import acceptance, transfer, waited
 from scripts.vectors.vector_files import NOW, b64, identity, write
 
 ABOUT = (
@@ -124,6 +125,38 @@ def decisions() -> list[Row]:
     ]
 
 
+def _recovery(what: str, giver: str, heir: str, marks: dict[Topic, str]) -> list[Row]:
+    """The operators pass the name lab from one identity to another. ``marks`` are those that not every step sets."""
+    lost, new = identity(giver).public, identity(heir).public.fingerprint
+    value = transfers.Transfer("lab", lost, "lab", new, by_operators=True)
+    content = transfer(value, "ann")
+    accepted, first, last = acceptance(content, heir, name="lab"), waited(content, "ch-1"), waited(content, "is-1")
+    waits = waiting.topic(name_of(content).digest)
+    over = {
+        name_of(last).topic: "",
+        waits: "over",
+        transfers.retired(lost.fingerprint): f"lab lab {new} operators",
+        transfers.heirs_name(new): "lab",
+        transfers.recovered("lab"): "",
+    }
+    return [
+        (what, content, "ok", {value.topic: "", waits: f"waiting {new}"}),
+        (f"{what}: accepted", accepted, "ok", {name_of(accepted).topic: ""}),
+        (f"{what}: counted once", first, "ok", {name_of(first).topic: ""}),
+        (f"{what}: over", last, "ok", over | marks),
+    ]
+
+
+def recoveries() -> list[Row]:
+    carol, dave = (identity(each).public.fingerprint for each in ("carol", "dave"))
+    start = transfers.transferred("lab")
+    return [
+        *_recovery("a first chain", "carol", "erin", {start: carol}),
+        *_recovery("a second chain displaces it", "dave", "erin", {start: dave, transfers.displaced(dave): carol}),
+        *_recovery("a further step displaces nothing", "erin", "frank", {}),
+    ]
+
+
 def main() -> None:
     vectors = [
         {
@@ -133,7 +166,7 @@ def main() -> None:
             "envelope": b64(content),
             "means": {topic.tag: means for topic, means in marks.items()},
         }
-        for name, content, expect, marks in (*documents(), *teams(), *small_ciphertexts(), *decisions())
+        for name, content, expect, marks in (*documents(), *teams(), *small_ciphertexts(), *decisions(), *recoveries())
     ]
     write("change-rules", ABOUT, vectors, cluster_id=FIRST.digest)
 
