@@ -15,7 +15,7 @@ from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.release.slots import check_slots
+from keyquorum_custodian.release.slots import _oldest
 from keyquorum_custodian.transitions.kept import Kept
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from tests.explore.epochs.defences import Defence
@@ -75,7 +75,7 @@ DEFENCES = {
         "unlisted_grants", HIDDEN, Rights.require_grant, "restricting(topic)", "restricting(topic)[-1:]",
         "push, continue, sign",
     ),
-    "each oldest epoch counts": ("ciphers", HIDDEN, check_slots, "*newest,", "*newest[-1:],", ONCE),
+    "each oldest epoch counts": ("ciphers", HIDDEN, _oldest, "*newest,", "*newest[-1:],", ONCE),
     "each erasure counts": ("erasures", HIDDEN, CeremonySeat.require_not_erased, "epoch)))", "epoch))[-1:])", ONCE),
     "each certificate counts": (
         "certificates", UNDONE, CeremonySeat.span, "(key_id)))", "(key_id))[:2])",

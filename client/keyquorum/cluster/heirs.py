@@ -14,7 +14,16 @@ if TYPE_CHECKING:
     from keyquorum_core.changes.topics import Topic
     from keyquorum_core.changes.transfers import Step
 
-__all__ = ["earlier_identities", "is_own", "order_deletion", "require_own", "require_sealer", "steps_from", "steps_of"]
+__all__ = [
+    "earlier_by_chain",
+    "earlier_identities",
+    "is_own",
+    "order_deletion",
+    "require_own",
+    "require_sealer",
+    "steps_from",
+    "steps_of",
+]
 
 
 async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
@@ -32,16 +41,24 @@ async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
     """The transfers that lead to the owner that controls this name, each with the identity that it retired."""
     from keyquorum_core.changes.transfers import transferred
 
-    return await _chain(changes, await _meaning(changes, transferred(name)))
+    first = await _meaning(changes, transferred(name))
+    steps = await steps_from(changes, first) if first else []
+    return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
 
 
 async def _meaning(changes: Changes, mark: Topic) -> str:
     return (await changes.read([mark])).statements.newest(mark).means
 
 
-async def _chain(changes: Changes, first: str) -> list[tuple[str, Step]]:
-    steps = await steps_from(changes, first) if first else []
-    return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
+async def _chains_of(changes: Changes, name: str, *, of_any_heir: bool = False) -> list[list[str]]:
+    """The fingerprints of the retired identities in each chain that leads to the name's heir."""
+    from keyquorum_core.changes.transfers import displaced, joined, transferred
+
+    chains, first = list[list[str]](), await _meaning(changes, transferred(name))
+    while first:
+        chains.append([first, *(each.heir_fingerprint for each in await steps_from(changes, first))])
+        first = await _meaning(changes, displaced(first))
+    return [each[:-1] for each in (chains if of_any_heir else joined(chains))]
 
 
 async def is_own(session: Session, identity: PublicIdentity, *, any_name: bool = False) -> bool:
@@ -58,7 +75,7 @@ async def is_own(session: Session, identity: PublicIdentity, *, any_name: bool =
         return False
     # An owner whose name the caller has accepted keeps its key. It could seal data or sign services as the caller.
     is_named = any_name or steps[0].owner == me.name
-    if not is_named and identity.fingerprint not in dict(await steps_of(changes, me.name)):
+    if not is_named and all(identity.fingerprint not in each for each in await _chains_of(changes, me.name)):
         return False
     session.inherited.add(identity)
     return True
@@ -115,17 +132,22 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
     return any(each.heir_fingerprint == signer.fingerprint for each in steps)
 
 
-async def earlier_identities(changes: Changes, name: str, *, all_chains: bool = False) -> list[PublicIdentity]:
-    """The retired identities that had this name, or had inherited it. With ``all_chains``, also those that the name's
-    present chain lacks. They can have other heirs."""
-    from keyquorum_core.changes.transfers import Transfer, displaced, transfer_topic, transferred
+async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity]:
+    """All retired identities that had this name, or had inherited it. They can have different heirs."""
+    chains = await _chains_of(changes, name, of_any_heir=True)
+    return await _identities(changes, [each for chain in chains for each in chain])
+
+
+async def earlier_by_chain(changes: Changes, name: str) -> list[list[PublicIdentity]]:
+    """The retired identities in each chain that leads to the name's heir, the latest first."""
+    return [await _identities(changes, each[::-1]) for each in await _chains_of(changes, name)]
+
+
+async def _identities(changes: Changes, retired: list[str]) -> list[PublicIdentity]:
+    from keyquorum_core.changes.transfers import Transfer, transfer_topic
     from keyquorum_core.operators.bulletin import peek_bulletin
 
-    first, steps = await _meaning(changes, transferred(name)), dict[str, "Step"]()
-    while first:
-        steps.update(await _chain(changes, first))
-        first = await _meaning(changes, displaced(first)) if all_chains else ""
-    topics = list(map(transfer_topic, steps))
+    topics = list(map(transfer_topic, dict.fromkeys(retired)))
     if not topics:
         return []
     reading = await changes.read(topics, contents=True)

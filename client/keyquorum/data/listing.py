@@ -319,7 +319,7 @@ class Listing:
     async def _inherited(self) -> list[PublicIdentity]:
         return [
             each
-            for each in await earlier_identities(self._changes, self._owner.name, all_chains=True)
+            for each in await earlier_identities(self._changes, self._owner.name)
             if await is_own(self._session, each)
         ]
 

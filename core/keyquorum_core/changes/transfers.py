@@ -35,6 +35,7 @@ __all__ = [
     "acceptance_topic",
     "displaced",
     "heirs_name",
+    "joined",
     "judge_acceptance",
     "judge_transfer",
     "open_acceptance",
@@ -127,6 +128,12 @@ def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> 
             raise RefusedError(Reason.STATE, f"the transfers of {step.owner} form a circle")
         seen.add(fingerprint)
     return steps
+
+
+def joined(chains: list[list[str]]) -> list[list[str]]:
+    """Those of a name's chains that end where the present one does, which is the first. Each lists fingerprints."""
+    # An heir that has lost the name could pass it on.
+    return [each for each in chains if each[-1] == chains[0][-1]]
 
 
 def retired_error(step: Step) -> RefusedError:

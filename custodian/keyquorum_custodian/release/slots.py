@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from keyquorum_core.changes.owners import cipher_topic
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.slots import require_room
@@ -21,13 +22,9 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
     # A right to use slots must not open a data set with the same name.
     if with_data:
         raise RefusedError(Reason.DIGEST, "a request for slots opens no data set")
-    # A transfer of the owner's name must not lift its limit. The latest identity that has set one counts.
-    holders = request.owner_identity, *control.earlier(request.owner)
-    topics = [cipher_topic(each, request.owner, request.key_id, request.name) for each in holders]
-    newest = next(filter(None, map(changes.restricting, topics)), [])
-    limits = *newest, next(filter(None, map(changes.decided, topics)), None)
-    # A higher limit counts from its leaf on. A lower one must be decided, because a fork could open old data.
-    oldest = max((int(each.means) for each in limits if each), default=0)
+    # A transfer of the owner's name must not lift its limit, and neither must the recovery of another identity.
+    chains = control.earlier_by_chain(request.owner) or [[]]
+    oldest = max(_oldest(request, [request.owner_identity, *each], changes) for each in chains)
     # A thief of old ciphertexts could have them opened after their owner has moved on.
     if request.epoch < oldest:
         raise RefusedError(
@@ -37,3 +34,12 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
             actual=request.epoch,
             next_step="The owner can allow it again with `keyquorum secret oldest`.",
         )
+
+
+def _oldest(request: KeyRequest, holders: list[PublicIdentity], changes: Changes) -> int:
+    """The limit of the first of these identities that has set one, or 0."""
+    topics = [cipher_topic(each, request.owner, request.key_id, request.name) for each in holders]
+    newest = next(filter(None, map(changes.restricting, topics)), [])
+    limits = *newest, next(filter(None, map(changes.decided, topics)), None)
+    # A higher limit counts from its leaf on. A lower one must be decided, because a fork could open old data.
+    return max((int(each.means) for each in limits if each), default=0)

@@ -15,6 +15,8 @@ from keyquorum_core.changes.transfers import (
     Step,
     Transfer,
     acceptance_topic,
+    displaced,
+    joined,
     recovered,
     require_accepted,
     retired,
@@ -79,10 +81,15 @@ class Control:
         return known
 
     def earlier(self, name: str) -> list[PublicIdentity]:
-        """The retired identities that had this name, the latest first."""
-        first = self._changes.newest(transferred(name))
-        former = [] if first is None else [first.means, *(step.heir_fingerprint for step, _ in self._steps_of(name))]
-        found = (self._changes.newest(transfer_topic(each)) for each in reversed(former[:-1]))
+        """The retired identities that had this name."""
+        return [each for chain in self.earlier_by_chain(name) for each in chain]
+
+    def earlier_by_chain(self, name: str) -> list[list[PublicIdentity]]:
+        """The retired identities in each chain of this name, the latest first."""
+        return [self._retired_in(each) for each in self._chains_of(name)]
+
+    def _retired_in(self, chain: Sequence[str]) -> list[PublicIdentity]:
+        found = (self._changes.newest(transfer_topic(each)) for each in reversed(chain[:-1]))
         return [Transfer.read(peek_bulletin(each.content)).identity for each in found if each is not None]
 
     def is_retired(self, identity: PublicIdentity) -> bool:
@@ -98,7 +105,7 @@ class Control:
         """Whether this identity had the name, or had inherited it, when it was retired."""
         # A log that lacks the transfer still takes the notices of this identity, so a kept mark must not count.
         own = steps_from(identity.fingerprint, self._changes.without_kept().newest)
-        heirs = {step.heir_fingerprint for step, _ in self._steps_of(name)}
+        heirs = {each for chain in self._chains_of(name) for each in chain[1:]}
         return bool(own) and (own[0][0].owner == name or identity.fingerprint in heirs)
 
     def awaits_file(self, name: str, identity: PublicIdentity) -> bool:
@@ -234,6 +241,14 @@ class Control:
     def _steps_of(self, name: str) -> _Steps:
         first = self._changes.newest(transferred(name))
         return [] if first is None else steps_from(first.means, self._changes.newest)
+
+    def _chains_of(self, name: str) -> list[list[str]]:
+        chains, mark = dict[str, list[str]](), self._changes.newest(transferred(name))
+        while mark is not None and mark.means not in chains:  # marks from a lost log can form a circle
+            steps = steps_from(mark.means, self._changes.newest)
+            chains[mark.means] = [mark.means, *(step.heir_fingerprint for step, _ in steps)]
+            mark = self._changes.newest(displaced(mark.means))
+        return joined(list(chains.values()))
 
     def _require_decided(self, steps: _Steps) -> None:
         for step, mark in steps:

@@ -18,7 +18,7 @@ from keyquorum_core.changes.owners import ServiceValue, withdrawn
 from keyquorum_core.changes.standing import means_revoked, revoked
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import Step, retired, transferred
+from keyquorum_core.changes.transfers import Step, displaced, joined, retired, transferred
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
@@ -146,9 +146,11 @@ class _Custodians:
             return False
         if steps[0].owner == self.manifest.owner:
             return True
-        first = await self._decided(transferred(self.manifest.owner))
-        heirs = [each.heir_fingerprint for each in await self.steps_from(first)]
-        return self.manifest.owner_identity.fingerprint in heirs
+        chains, first = list[list[str]](), await self._decided(transferred(self.manifest.owner))
+        while first:
+            chains.append([first, *(each.heir_fingerprint for each in await self.steps_from(first))])
+            first = await self._decided(displaced(first))
+        return any(self.manifest.owner_identity.fingerprint in each[1:] for each in joined(chains))
 
     async def _decided(self, mark: Topic) -> str:
         """What a quorum states as the mark's decided meaning. Empty if there is none."""

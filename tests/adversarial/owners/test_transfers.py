@@ -389,6 +389,37 @@ def test_the_oldest_epoch_of_small_secrets_outlasts_a_transfer(scene):
     assert heir_decrypts() == "ok"
 
 
+@pytest.mark.parametrize("limits", [(2, None), (2, 1), (1, 2)])
+def test_a_second_recovery_lifts_no_oldest_epoch(scene, limits):
+    def limit(keys, epoch):
+        about = {"owner": "hospital", "identity": keys.identity.public, "key_id": "key-1", "name": "secrets"}
+        enter(scene.committee, owners_change(scene.committee, keys.identity, CipherValue(**about, oldest=epoch)))
+
+    def heir_decrypts():
+        signed = slot_request(scene.committee, owner=heir, new_data=False)
+        return scene.outcome(logged(scene.committee, signed, heir.identity))
+
+    *lost, heir = scene.hospital, scene.admit("hospital"), scene.admit("hospital")
+    for keys, epoch in zip(lost, limits, strict=True):
+        if epoch:
+            limit(keys, epoch)
+        scene.transfer(keys, heir, by_operators=True)
+    assert heir_decrypts() is Reason.EPOCH
+    limit(heir, 1)
+    assert heir_decrypts() == "ok"
+
+
+def test_a_second_recovery_for_another_heir_leaves_the_first_chain_no_say(scene):
+    carol, erin = scene.admit("carol"), scene.admit("erin")
+    scene.transfer()
+    scene.remove("bob")
+    scene.transfer(replace(scene.hospital, identity=Identity.generate()), carol, by_operators=True)
+    scene.transfer(scene.admit("bob", identity=scene.bob.identity), erin, name="bob")
+    assert scene.node.control.identity("hospital") == carol.identity.public
+    assert scene.node.control.is_retired(scene.bob.identity.public)
+    assert not scene.node.control.has_held("hospital", scene.bob.identity.public)
+
+
 def tell(scene, change, signer, named):
     now, files = int(scene.committee.clock()), (slots_file("hospital", "secrets"),)
     said = DataNotice("demo", "key-1", 1, "hospital", now * 1000, change, files)

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.cluster.files.keyfiles import PublicKeys
+from keyquorum.data.small.epochs import Epochs
 from keyquorum_coordinator.api.acting import Acting
-from keyquorum_core.changes.owners import ListedService, ServiceValue
+from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.changes.waiting import Waited
@@ -167,6 +168,35 @@ async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners
     async with connect(owners.scene) as client:
         await client.service_revoke("model")
     assert list(map(owners.gate_serves, services)) == [False] * 3
+
+
+async def test_a_second_recovery_keeps_what_an_earlier_heir_has_signed(owners, monkeypatch):
+    bob = owners.new("bob")
+    await owners.transfer(owners.new("dora"), bob)
+    service = await owners.service(bob, "dora")
+    await owners.transfer(bob, owners.alice)
+    await owners.transfer(owners.new("dora"), owners.alice, by_operators=True)
+    await owners.expect(service, runs=True)
+    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
+    async with connect(owners.scene) as client:
+        await client.service_revoke("model")
+    await owners.expect(service, runs=False)
+
+
+async def test_after_a_second_recovery_a_client_shows_the_highest_limit_and_can_lower_it(owners):
+    scope = SimpleNamespace(owner="alice", key_id="key-1", name="secrets")
+    for oldest in (2, 1):
+        lost = owners.new("alice")
+        value = CipherValue(**vars(scope), identity=lost.identity.public, oldest=oldest)
+        await owners.enter(owners_change(owners.committee, lost.identity, value))
+        await owners.transfer(lost, owners.alice, by_operators=True)
+    async with connect(owners.scene) as client:
+        epochs = Epochs(client._session, scope, owners.alice.identity.public)
+        assert (await epochs.state()).oldest == 2
+        await epochs.keep(1)
+        assert await epochs.release() == ()
+        await epochs.set_oldest(1)
+        assert (await epochs.state()).oldest == 1
 
 
 async def test_an_agent_runs_only_what_the_ledger_lists(owners, monkeypatch):

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
 from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.heirs import earlier_identities
+from keyquorum.cluster.heirs import earlier_by_chain
 from keyquorum.cluster.held_epochs import all_epochs
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
@@ -108,19 +108,31 @@ class Epochs:
             return None
         return statements.reached(lambda each: each.waiting.get(digest, 0))
 
-    async def _holders(self) -> list[PublicIdentity]:
-        """The identities that have or had the owner's name, the latest first."""
-        return [self._owner, *reversed(await earlier_identities(self._changes, self._scope.owner))]
+    async def _holders(self) -> list[list[PublicIdentity]]:
+        """For each chain of transfers, the identities that have or had the owner's name, the latest first."""
+        chains = await earlier_by_chain(self._changes, self._scope.owner) or [[]]
+        return [[self._owner, *each] for each in chains]
 
-    async def _notices(self, holders: Sequence[PublicIdentity], epochs: Sequence[int]) -> dict[int, str]:
-        """For each epoch that has one, what the notice that counts means."""
+    async def _notices(self, chains: Sequence[Sequence[PublicIdentity]], epochs: Sequence[int]) -> dict[int, str]:
+        """For each epoch that has one, what the notice that counts means. One chain is enough to keep an epoch."""
+        found: dict[int, str] = {}
+        for holders in chains:
+            keeping = {epoch: means for epoch, means in found.items() if _is_kept(means)}
+            found |= await self._notices_in(holders, epochs) | keeping
+        return found
+
+    async def _notices_in(self, holders: Sequence[PublicIdentity], epochs: Sequence[int]) -> dict[int, str]:
         found: dict[int, str] = {}
         for owner in reversed(holders):
             marks = await self._stated([self._mark(owner, each) for each in epochs])
             found |= {epoch: each.means for epoch, each in zip(epochs, marks, strict=True) if each.means}
         return found
 
-    async def _oldest(self, holders: Sequence[PublicIdentity]) -> list[int]:
+    async def _oldest(self, chains: Sequence[Sequence[PublicIdentity]]) -> list[int]:
+        """The limits of all chains. The highest one stops decryption, and only the lowest one releases epochs."""
+        return [limit for holders in chains for limit in await self._oldest_in(holders)]
+
+    async def _oldest_in(self, holders: Sequence[PublicIdentity]) -> list[int]:
         """The limit in the newest change, and in the decided one."""
         topics = [cipher_topic(each, self._scope.owner, self._scope.key_id, self._scope.name) for each in holders]
         statements = (await self._changes.read(topics)).statements
