@@ -21,7 +21,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, only_the_teams_key
-from keyquorum_core.changes.owners import DataSetValue, Notice, ServiceValue, Withdrawal, open_owners
+from keyquorum_core.changes.owners import DataSetValue, Notice, ServiceValue, Withdrawal, open_owners, withdrawn
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import DataSetHeader
@@ -187,7 +187,7 @@ class ChangesService(rpc.ChangesServicer):
         # One lying custodian could name changes that only it has, and send them slowly.
         for digest in sorted(each for each, names in naming.items() if self._fanout.quorum.is_qualified(names)):
             row = await self._changes.contents.find(digest)
-            if row is not None and _may_read(peer_of(context), row) and size + row.size <= _MAX_CONTENTS:
+            if row is not None and _may_read(peer_of(context), row, question) and size + row.size <= _MAX_CONTENTS:
                 answer.contents[digest] = row.content
                 size += row.size
         return answer
@@ -220,14 +220,16 @@ def _open_operators(content: bytes, roster: Roster) -> Bulletin:
     return verify_bulletin(content, kind, operators, roster.operator_threshold, cluster=roster.cluster)
 
 
-def _may_read(peer: Peer, row: ChangeRow) -> bool:
+def _may_read(peer: Peer, row: ChangeRow, question: Question) -> bool:
     """A grantee can name another owner's topic, but must not learn who else has a grant."""
     # A delegate could read the manifest in the newest request of its team or of a colleague.
     if peer.delegation is not None and row.kind == ApprovalRequest.KIND:
         return (row.owner, ApprovalRequest.of(row.content).delegate) == (peer.name, peer.actor)
-    # An agent checks that its service is listed. The list has only ids and dates.
+    # An agent checks that its service is listed.
     if peer.role == "worker" and row.kind == ServiceValue.KIND:
-        return True
+        value = ServiceValue.of(row.content)
+        # A host could take the list's tag from a leaf, and learn the owner and the name. No leaf has this mark's tag.
+        return withdrawn(value.identity, value.name).tag in question.topics
     if row.owner and row.kind not in _PUBLIC:
         return (peer.role, peer.name) == ("owner", row.owner)
     return peer.role == "operator" or row.kind in _PUBLIC

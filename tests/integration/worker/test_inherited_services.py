@@ -12,6 +12,7 @@ from keyquorum.data.small.epochs import Epochs
 from keyquorum_coordinator.api.acting import Acting
 from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
@@ -23,6 +24,9 @@ from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.agent.standing import require_standing
+from keyquorum_protos.v1.changes_pb2 import StateRequest
+from keyquorum_runtime.rpc.changes import question_message
+from keyquorum_runtime.rpc.claimed import to_verify
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster, older
 from tests.adversarial.promises.test_real_epochs import WorkerLink
 from tests.support.scenes.changes import acceptance, owners_change
@@ -216,3 +220,14 @@ async def test_an_agent_runs_only_what_the_ledger_lists(owners, monkeypatch):
 
     monkeypatch.setattr(WorkerLink, "unary", with_another_list)
     await owners.expect(late, runs=False)
+
+
+@pytest.mark.parametrize("guess", ["", "alice"])
+async def test_a_worker_gets_no_list_of_services_for_the_tag_in_a_leaf(owners, guess):
+    """The list has the owner's name and identity, and the service's name."""
+    await owners.expect(await owners.service(owners.alice), runs=True)
+    tag = ServiceValue(owner="alice", identity=owners.alice.identity.public, name="model").topic.tag
+    link, question = WorkerLink(owners.scene), question_message(Question("00" * 16, (tag,), owner=guess))
+    answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question, contents=True)))
+    assert answer.statements
+    assert not list(answer.contents)
