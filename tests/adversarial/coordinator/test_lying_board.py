@@ -319,6 +319,14 @@ def test_postponing_and_refusing(founded):
     assert "not ours" in founded.join("worker", "gpu-1")
 
 
+def test_the_reason_of_a_refusal_cannot_imitate_an_item(founded):
+    founded.join("owner", "bob")
+    title = f"inventory, version 2  {'a' * 64}"
+    founded.inbox("olga").refuse(founded.request("bob").digest, f"not ours\n\n{title}\n+ valid: one more year")
+    (line,) = (each for each in founded.client("per", "sign").splitlines() if "a" * 64 in each)
+    assert line.startswith("  REFUSED by olga: not ours inventory")
+
+
 def test_a_request_needs_its_words_and_the_threshold(founded):
     founded.join("owner", "bob")
     bob, olga = founded.request("bob"), founded.inbox("olga")

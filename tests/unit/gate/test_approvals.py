@@ -347,6 +347,19 @@ def test_an_approver_is_shown_no_request_that_a_stranger_signed_as_the_askers_he
     assert caught.value.reason is Reason.BULLETIN
 
 
+@pytest.mark.parametrize("gap", ["\n", " " * 20])
+def test_an_askers_name_cannot_describe_another_request(scene, gap):
+    """The approver would copy the digest from these lines, and `sign DIGEST` asks no question."""
+    stranger, roster = Identity.generate(), scene.committee.roster
+    lines = f"alice for approvals  {'a' * 64}", "+ one release to the asker: 1 key", "", "request of ci"
+    period = {"key_id": "key-1", "classification": "personal", "not_after": gate.START + 999}
+    asked = ApprovalRequest(owner="lab", delegate="ci", identity=stranger.public, to=("bob",), reason="x", **period)
+    assert open_request(asked.signed(stranger, roster, gate.START), roster.cluster_id).request.delegate == "ci"
+    forged = replace(asked, delegate=gap.join(lines)).signed(stranger, roster, gate.START)
+    with pytest.raises(KeyquorumError, match="name of the asker"):
+        open_request(forged, roster.cluster_id)
+
+
 def test_a_job_that_needs_approvals_is_not_refused_early():
     engine, job = policies.engine(compiled()), policies.job(classification="personal")
     require_possible(engine.policies, policies.situation(), job, [])

@@ -266,4 +266,6 @@ class OperatorView:
         )
 
     def _refusals(self, digest: str) -> tuple[str, ...]:
-        return tuple(f"{name}: {reason}" for name, reason in sorted(self.register.refusals(digest).items()))
+        found = sorted(self.register.refusals(digest).items())
+        # With lines of its own, one operator could show the digest of a hidden proposal with harmless changes.
+        return tuple(f"{name}: {' '.join(reason.split())}" for name, reason in found)

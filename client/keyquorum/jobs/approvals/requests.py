@@ -12,7 +12,7 @@ from keyquorum_core.changes.approvals import APPROVED, REFUSED, REPLACED, Approv
 from keyquorum_core.changes.owners import open_owners
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.encoding.members import write_given, write_members
-from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.release.key_request import KeyRequest, parse_request
@@ -94,7 +94,7 @@ def _beginning_with(word: str, decisions: Mapping[str, str]) -> dict[str, str]:
 def open_request(content: bytes, cluster_id: str) -> Opened:
     """Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``BULLETIN``.
 
-    The names in it need no check: custodians compute the scope from the real ones, so false names permit nothing."""
+    The names in it need no proof: custodians compute the scope from the real ones, so false names permit nothing."""
     change, request = open_owners(content)
     if not isinstance(request, ApprovalRequest):
         raise RefusedError(Reason.BULLETIN, "this is not a request for approvals", actual=change.kind)
@@ -104,6 +104,8 @@ def open_request(content: bytes, cluster_id: str) -> Opened:
     # The coordinator could show a request that the same person made in a pilot cluster.
     if change.cluster_id != cluster_id:
         raise RefusedError(Reason.BULLETIN, "the request is for another cluster", expected=cluster_id)
+    # Free text in the title could show the digest of a hidden request with a harmless description.
+    check(PRINCIPAL, request.delegate or request.owner, "name of the asker")
     if not request.document:
         line = f"+ EVERY release of key {request.key_id}, classification {request.classification}, to this asker"
         scope = request.asker.for_period(request.key_id, request.classification)
