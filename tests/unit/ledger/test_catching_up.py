@@ -36,7 +36,9 @@ class Custodian:
             self.handled.append(message.first)
             if message.first <= self.read:
                 self.read = min(self.stops_at, max(self.read, message.first + len(message.leaves)))
-            answer.set_result(pb.KeepResponse(end=self.read if self.read > OLD else 0, read=self.read, accepted=SIZE))
+            if not answer.cancelled():
+                end = self.read if self.read > OLD else 0
+                answer.set_result(pb.KeepResponse(end=end, read=self.read, accepted=SIZE))
 
 
 async def caught_up(order, stops_at=SIZE):
@@ -69,3 +71,21 @@ async def test_a_custodian_that_reads_no_further_ends_the_attempt(stops_at):
     custodian = await caught_up(list, stops_at)
     assert custodian.read == stops_at
     assert len(custodian.handled) <= 5
+
+
+async def test_a_custodian_cannot_pile_up_segments_that_it_never_takes(monkeypatch):
+    """It claims to read one leaf of each segment, so that the early one never fits."""
+    ignored = []
+
+    def handle(self):
+        waiting, self.waiting = self.waiting, []
+        for message, answer in waiting:
+            if message.first == SEGMENT:
+                ignored.append(answer)
+                self.most_waiting = max(self.most_waiting, sum(not each.done() for each in ignored))
+            else:
+                answer.set_result(pb.KeepResponse(read=min(message.first + 1, self.stops_at), accepted=SIZE))
+
+    monkeypatch.setattr(Custodian, "handle", handle)
+    assert (await caught_up(list, 50)).most_waiting == 2
+    assert all(each.cancelled() for each in ignored)

@@ -73,7 +73,7 @@ class _Sent:
     first: int
     end: int
     has_changes: bool
-    answer: Awaitable[pb.KeepResponse]
+    answer: grpc.aio.UnaryUnaryCall[pb.KeepRequest, pb.KeepResponse]
 
 
 class Copies:
@@ -168,25 +168,32 @@ class Copies:
         """Send segments until the custodian needs no more, or takes none."""
         size = self._accepted(link)
         ahead: _Sent | None = None
-        while (first := progress.wanted(size)) < size:
-            early = ahead if ahead is not None and ahead.first == first else None
-            sent, ahead = early or await self._send(link, progress, first, size), None
-            # The next segment travels while the custodian verifies this one. It keeps no copies of leaves that are
-            # so old, so the wrong order loses nothing.
-            with contextlib.suppress(KeyquorumError):  # the next turn reports it
-                if sent.end + _AT_ONCE <= size - KEPT_LEAVES and not sent.has_changes:
-                    ahead = await self._send(link, progress, sent.end, size)
-                elif sent.end < size:
-                    await self._cut(sent.end, size)
-            kept = await sent.answer
-            if progress.behind or kept.read < kept.accepted:
-                self._behind(link, kept.read)
-            progress.behind, progress.keeps_tails = kept.read < kept.accepted, kept.keeps_tails
-            progress.end, progress.read, progress.early = kept.end, _read(kept), 0
-            # An early segment may have overtaken the one before it. It is then sent again.
-            if progress.wanted(size) <= first and early is None:
-                return
-            size = self._accepted(link)  # during a long catch-up, the custodian forgets older checkpoints
+        try:
+            while (first := progress.wanted(size)) < size:
+                early = ahead if ahead is not None and ahead.first == first else None
+                # A custodian could leave each unneeded segment waiting, and so fill the coordinator's memory.
+                if ahead is not None and early is None:
+                    ahead.answer.cancel()
+                sent, ahead = early or await self._send(link, progress, first, size), None
+                # The next segment travels while the custodian verifies this one. It keeps no copies of leaves that are
+                # so old, so the wrong order loses nothing.
+                with contextlib.suppress(KeyquorumError):  # the next turn reports it
+                    if sent.end + _AT_ONCE <= size - KEPT_LEAVES and not sent.has_changes:
+                        ahead = await self._send(link, progress, sent.end, size)
+                    elif sent.end < size:
+                        await self._cut(sent.end, size)
+                kept = await sent.answer
+                if progress.behind or kept.read < kept.accepted:
+                    self._behind(link, kept.read)
+                progress.behind, progress.keeps_tails = kept.read < kept.accepted, kept.keeps_tails
+                progress.end, progress.read, progress.early = kept.end, _read(kept), 0
+                # An early segment may have overtaken the one before it. It is then sent again.
+                if progress.wanted(size) <= first and early is None:
+                    return
+                size = self._accepted(link)  # during a long catch-up, the custodian forgets older checkpoints
+        finally:
+            if ahead is not None:
+                ahead.answer.cancel()
 
     async def _send(self, link: Link, progress: _Progress, first: int, size: int) -> _Sent:
         segment = await self._cut(first, size)
