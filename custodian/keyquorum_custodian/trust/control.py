@@ -89,7 +89,7 @@ class Control:
         return [self._retired_in(each) for each in self._chains_of(name)]
 
     def _retired_in(self, chain: Sequence[str]) -> list[PublicIdentity]:
-        found = (self._changes.newest(transfer_topic(each)) for each in reversed(chain[:-1]))
+        found = (self._changes.newest(transfer_topic(each)) for each in reversed(chain))
         return [Transfer.read(peek_bulletin(each.content)).identity for each in found if each is not None]
 
     def is_retired(self, identity: PublicIdentity) -> bool:
@@ -105,8 +105,8 @@ class Control:
         """Whether this identity had the name, or had inherited it, when it was retired."""
         # A log that lacks the transfer still takes the notices of this identity, so a kept mark must not count.
         own = steps_from(identity.fingerprint, self._changes.without_kept().newest)
-        heirs = {each for chain in self._chains_of(name) for each in chain[1:]}
-        return bool(own) and (own[0][0].owner == name or identity.fingerprint in heirs)
+        holders = {each for chain in self._chains_of(name) for each in chain}
+        return bool(own) and (own[0][0].owner == name or identity.fingerprint in holders)
 
     def awaits_file(self, name: str, identity: PublicIdentity) -> bool:
         """Whether this identity has inherited the name and keeps it, while the file here still has a retired one."""
@@ -243,12 +243,19 @@ class Control:
         return [] if first is None else steps_from(first.means, self._changes.newest)
 
     def _chains_of(self, name: str) -> list[list[str]]:
-        chains, mark = dict[str, list[str]](), self._changes.newest(transferred(name))
+        """For each chain that leads to the name's heir, the identities that had the name when they were retired."""
+        chains, holders = dict[str, list[str]](), set[str]()
+        mark, displaced_at = self._changes.newest(transferred(name)), 0
         while mark is not None and mark.means not in chains:  # marks from a lost log can form a circle
             steps = steps_from(mark.means, self._changes.newest)
-            chains[mark.means] = [mark.means, *(step.heir_fingerprint for step, _ in steps)]
+            chain = chains[mark.means] = [mark.means, *(step.heir_fingerprint for step, _ in steps)]
+            for fingerprint, (_, retirement) in zip(chain, steps, strict=False):
+                # An heir that has lost the name could go on signing under it, and then hand itself to the new heir.
+                if not displaced_at or retirement.index < displaced_at:
+                    holders.add(fingerprint)
             mark = self._changes.newest(displaced(mark.means))
-        return joined(list(chains.values()))
+            displaced_at = 0 if mark is None else mark.index
+        return [[each for each in chain if each in holders] for chain in joined(list(chains.values()))]
 
     def _require_decided(self, steps: _Steps) -> None:
         for step, mark in steps:

@@ -409,6 +409,19 @@ def test_a_second_recovery_lifts_no_oldest_epoch(scene, limits):
     assert heir_decrypts() == "ok"
 
 
+def test_an_heir_that_has_lost_a_name_gets_no_say_by_joining_the_new_heir(scene):
+    carol, bob = scene.admit("carol"), scene.bob.identity
+    scene.transfer()
+    scene.remove("bob")
+    scene.transfer(replace(scene.hospital, identity=Identity.generate()), carol, by_operators=True)
+    scene.transfer(scene.admit("bob", identity=bob), carol, name="bob")
+    control = scene.node.control
+    assert control.identity("bob") == control.identity("hospital") == carol.identity.public
+    assert not control.has_held("hospital", bob.public)
+    assert bob.public not in control.earlier("hospital")
+    assert scene.hospital.identity.public in control.earlier("hospital")
+
+
 def test_a_second_recovery_for_another_heir_leaves_the_first_chain_no_say(scene):
     carol, erin = scene.admit("carol"), scene.admit("erin")
     scene.transfer()
