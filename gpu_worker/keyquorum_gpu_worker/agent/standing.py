@@ -153,7 +153,7 @@ class _Custodians:
         return any(self.manifest.owner_identity.fingerprint in each[1:] for each in joined(chains))
 
     async def _decided(self, mark: Topic) -> str:
-        """What a quorum states as the mark's decided meaning. Empty if there is none."""
+        """What a quorum states as the mark's decided meaning. Empty without such a mark or quorum."""
         stating = dict[str, list[str]]()
         for name, said in (await self.ask([mark])).statements.items():
             stating.setdefault(said.topic(mark.tag).decided_means, []).append(name)

@@ -57,7 +57,7 @@ async def _chain(contents: Contents, own: Roster) -> list[tuple[Roster, list[byt
 
 
 async def _place_after(place: int, copies: list[bytes], sequencer: Sequencer, now: int) -> int:
-    """The first leaf after ``place`` that has one of these envelopes as a roster. Appends one if there is none."""
+    """The first leaf after ``place`` that has one of these envelopes as a roster. A missing one is appended."""
     valid = []
     for content in copies:
         sha256, count = hashlib.sha256(content).hexdigest(), 0
