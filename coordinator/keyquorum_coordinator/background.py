@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Generic, TypeVar
 
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_runtime.waiting import set_within
 
 __all__ = ["Followed", "Shared"]
 
@@ -38,9 +38,7 @@ class Followed(Generic[E]):
     async def stays_last(self, event: E, seconds: float) -> bool:
         """Whether no other event follows this one for so long."""
         if self.events[-1] is event:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    await self._changed.wait()
+            await set_within(self._changed, seconds)
         return self.events[-1] is event
 
     async def follow(self) -> AsyncGenerator[E]:

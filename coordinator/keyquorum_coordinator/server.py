@@ -111,6 +111,7 @@ from keyquorum_runtime.rpc.guard import Guard, Peer
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
 from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.waiting import end_tasks
 
 __all__ = ["CoordinatorServer", "lock_folder", "serve"]
 
@@ -573,9 +574,7 @@ class CoordinatorServer:
             self.fanout.tunnels.close()
             await stopping
         self.fanout.tunnels.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await end_tasks(self._tasks)
         await self.ceremonies.close()
         await self.witnesses.finish()
         await self.fanout.close()

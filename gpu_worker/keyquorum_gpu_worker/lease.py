@@ -13,7 +13,6 @@ import random
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -21,6 +20,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import NOT_ACCEPTED, LeaseTerms
 from keyquorum_core.times import duration
+from keyquorum_runtime.waiting import set_within
 
 __all__ = ["JobLease", "QuorumLease", "Stop", "boottime", "keep", "with_lasting_cause"]
 
@@ -154,9 +154,7 @@ async def keep(
             if trying is not None:
                 await asyncio.wait([trying], timeout=_LOOK_SECONDS)
             else:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(min(look, max(0.0, min(at - clock(), lease.left)))):
-                        await soon.wait()
+                await set_within(soon, min(look, max(0.0, min(at - clock(), lease.left))))
     finally:
         if trying is not None:
             trying.cancel()

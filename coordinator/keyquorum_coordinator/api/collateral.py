@@ -26,6 +26,7 @@ from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperStub, CollateralServicer
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.guard import peer_of
+from keyquorum_runtime.waiting import set_within
 
 __all__ = ["CollateralService"]
 
@@ -113,9 +114,7 @@ class CollateralService(CollateralServicer):
             self._changed.clear()
             with suppress(UnavailableError):  # the health of the database is reported elsewhere
                 await self.look()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_SECONDS):
-                    await self._changed.wait()
+            await set_within(self._changed, _SECONDS)
 
     async def look(self) -> None:
         now = int(self._clock())

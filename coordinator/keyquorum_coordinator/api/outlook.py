@@ -21,6 +21,7 @@ from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_protos.v1.advice_pb2_grpc import PolicyAdviceStub
 from keyquorum_runtime.outlook.subjects import split_handles
 from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.waiting import end_tasks
 
 __all__ = ["OutlookAsker"]
 
@@ -74,6 +75,4 @@ class OutlookAsker:
             return  # its statement then says what it has not judged
 
     async def close(self) -> None:
-        for task in self._showing.values():
-            task.cancel()
-        await asyncio.gather(*self._showing.values(), return_exceptions=True)
+        await end_tasks(self._showing.values())

@@ -44,6 +44,7 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.waiting import set_within
 
 __all__ = [
     "APPROVAL_POLL",
@@ -333,7 +334,7 @@ class Driver(ABC):
                 # The custodian has stored the plan for its admin's approval, so it may be restarted meanwhile.
                 if link.id not in waiting or hopeless.is_set() or time.monotonic() - heard > patience:
                     raise
-                await self._pause(hopeless)
+                await set_within(hopeless, APPROVAL_POLL)
                 continue
             except StateError as error:
                 if error.reason is not Reason.APPROVAL:
@@ -346,14 +347,9 @@ class Driver(ABC):
                     await self._waits_for(waiting)
                     names = tuple(sorted(waiting))
                     self.tell(CeremonyProgress(self.plan.ceremony_id, step, "", done, total, waiting=names))
-                await self._pause(hopeless)
+                await set_within(hopeless, APPROVAL_POLL)
                 continue
             return answer
-
-    @staticmethod
-    async def _pause(hopeless: asyncio.Event) -> None:
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(hopeless.wait(), APPROVAL_POLL)
 
     def signed(self, envelope: bytes, payload_type: str, custodian: str, what: str) -> bytes:
         """Verify an envelope that a custodian signed, and return its payload."""

@@ -33,6 +33,7 @@ from keyquorum_protos.v1.ledger_copies_pb2_grpc import LedgerCopiesStub
 from keyquorum_protos.v1.restoration_pb2_grpc import RestorationStub
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.waiting import end_tasks, set_within
 
 if TYPE_CHECKING:
     from keyquorum_protos.v1.custodian_pb2_grpc import CeremoniesAsyncStub, CustodianAsyncStub
@@ -160,10 +161,7 @@ class Link:
         self._fail_all(UnavailableError(Reason.UNAVAILABLE, "the coordinator is stopping"), keep_circuit=True)
         if self._timer is not None:
             self._timer.cancel()
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await end_tasks(self._tasks)
         if self._channel is not None:
             await self._channel.close()
 
@@ -396,8 +394,7 @@ class Link:
                 self.last_error = error
                 self._fail_all(error)
                 self._heard.clear()
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._heard.wait(), backoff)
+                await set_within(self._heard, backoff)
                 backoff = min(2 * backoff, _LONGEST_BACKOFF)
                 continue
             if self._channel is None:

@@ -8,7 +8,6 @@ many requests it accepts in one message. A single request is sent at once.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections import deque
 from collections.abc import Callable
@@ -19,6 +18,7 @@ import grpc.aio
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.waiting import end_tasks
 
 __all__ = ["MAX_GROUP", "Lane", "framed"]
 
@@ -71,10 +71,8 @@ class Lane:
         except grpc.aio.AioRpcError as error:
             return from_rpc_error(error, peer)
         finally:
-            writer.cancel()
             self._call.cancel()
-            with contextlib.suppress(asyncio.CancelledError, Exception):
-                await writer
+            await end_tasks([writer])
 
     async def _write(self) -> None:
         queue = self._queue

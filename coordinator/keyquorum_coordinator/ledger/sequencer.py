@@ -16,7 +16,6 @@ So all checkpoints have the same order of leaves.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -30,6 +29,7 @@ from keyquorum_core.ledger.notes import NoteSignature
 from keyquorum_core.ledger.segments import Segment
 from keyquorum_core.ledger.tiles import MAX_ENTRY, EntryBundle, Tile
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.waiting import end_tasks, set_within
 
 __all__ = ["MAX_REQUEST_ID", "Entry", "Sequencer"]
 
@@ -61,8 +61,8 @@ class Sequencer:
     """A log for the event loop. It never blocks on the disk.
 
     ``batch_window`` returns how many seconds to wait for more leaves before the next commit. With 0, a batch has the
-    leaves that came during the previous commit. ``on_batch`` is called after each batch with the number of leaves, and
-    the seconds that the oldest one waited in total.
+    leaves that came during the previous commit. ``on_batch`` is called after each batch that has new leaves, with
+    their number and the seconds that the oldest one waited in total.
     """
 
     def __init__(
@@ -145,9 +145,7 @@ class Sequencer:
         await self._writable.wait()
 
     async def _require_writable(self) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_PATIENCE):
-                await self._writable.wait()
+        await set_within(self._writable, _PATIENCE)
         if self._problem is not None:
             raise self._problem.with_traceback(None)  # the same error is raised many times
 
@@ -210,6 +208,7 @@ class Sequencer:
             self._running = None
 
     async def _commit(self, batch: list[_Waiting]) -> None:
+        before = self.latest.checkpoint.size
         try:
             entries = await self._run(self._writer, self._ledger.add, [(each.request_id, each.leaf) for each in batch])
         except KeyquorumError as error:
@@ -229,7 +228,9 @@ class Sequencer:
                 each.done.set_result(entry)
             else:
                 each.done.set_exception(entry)
-        self._on_batch(len(batch), time.perf_counter() - batch[0].since)
+        # The outbox repeats leaves that their callers have appended.
+        if new := {each.index for each in entries if isinstance(each, Entry) and each.index >= before}:
+            self._on_batch(len(new), time.perf_counter() - batch[0].since)
         self._seal_soon()
 
     async def add_cosignatures(
@@ -308,9 +309,7 @@ class Sequencer:
         if self._running is not None:
             await asyncio.wait([self._running])
         if self._sealing is not None:
-            self._sealing.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._sealing
+            await end_tasks([self._sealing])
         for pool in (self._writer, self._sealer, self._readers):
             await asyncio.to_thread(pool.shutdown)
         await asyncio.to_thread(self._ledger.close)

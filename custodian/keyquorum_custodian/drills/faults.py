@@ -11,7 +11,6 @@ import io
 import math
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
@@ -30,6 +29,7 @@ from keyquorum_custodian.keystore.records import ACTIVE, EpochRow
 from keyquorum_custodian.ledger.store import Alarm, ScratchLedgerStore
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, Witness
 from keyquorum_custodian.node import Node
+from keyquorum_runtime.waiting import set_within
 
 __all__ = ["MAX_SECONDS", "CanaryFaults", "Fault", "FaultKind", "faults_of"]
 
@@ -284,8 +284,7 @@ class CanaryFaults:
         seconds = fault.until - self._clock()
         if fault.kind is FaultKind.SLOW:
             seconds = min(seconds, fault.delay_ms / 1000)
-        with suppress(TimeoutError):
-            await asyncio.wait_for(fault.over.wait(), max(0.0, seconds))
+        await set_within(fault.over, max(0.0, seconds))
 
 
 def faults_of(node: Node) -> CanaryFaults:

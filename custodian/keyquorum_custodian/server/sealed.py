@@ -46,6 +46,7 @@ from keyquorum_protos.v1 import renewal_pb2_grpc as renewal
 from keyquorum_protos.v1 import restoration_pb2 as restoration_pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as restoration
 from keyquorum_runtime.system.logs import logger, report
+from keyquorum_runtime.waiting import end_tasks
 
 __all__ = ["SealedServer"]
 
@@ -140,9 +141,7 @@ class SealedServer:
             await each.health.enter_graceful_shutdown()
         await asyncio.gather(*(each.stop(grace) for each in self._listeners))
         await self._reach.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await end_tasks(self._tasks)
         if self._stop_metrics is not None:
             await asyncio.to_thread(self._stop_metrics)
 

@@ -74,6 +74,7 @@ from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralKeeperServicer
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import add_FirmwareDrillServicer_to_server
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
+from keyquorum_runtime.waiting import end_tasks
 
 if TYPE_CHECKING:
     from keyquorum_custodian.server.sealed import SealedServer
@@ -291,10 +292,8 @@ class CustodianServer:
         await asyncio.to_thread(self._documents.close)
         if self._witness is not None:
             await self._witness.stop()
-        for task in self._tasks:
-            task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await asyncio.gather(*self._tasks, return_exceptions=True)
+            await end_tasks(self._tasks)
         if self._stop_metrics is not None:
             await asyncio.to_thread(self._stop_metrics)
         await asyncio.to_thread(self._copies.close)

@@ -32,6 +32,7 @@ from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.tls.certificates import TlsSource, dns_name, name_of
 from keyquorum_runtime.tls.connections import connector
 from keyquorum_runtime.tls.dialing import name_proxy
+from keyquorum_runtime.waiting import end_tasks, set_within
 
 __all__ = ["Dialer"]
 
@@ -84,10 +85,7 @@ class Dialer:
         """Call this after the listener has stopped. Its last answers are still sent."""
         if self._in_use:
             await asyncio.wait(self._in_use, timeout=_FLUSH_SECONDS)
-        tasks = [*self._tasks, *self._in_use]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await end_tasks([*self._tasks, *self._in_use])
         self.socket.remove()
 
     async def _search(self, address: str) -> None:
@@ -107,8 +105,7 @@ class Dialer:
                 report("connecting to a coordinator", secrets.token_hex(8), error)
             await asyncio.sleep(_FIRST_PAUSE)
             longest = _SEARCH_SECONDS if self.coordinators()[address] else _RETRY_SECONDS / len(self._names)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(lost.wait(), min(pause, longest))
+            await set_within(lost, min(pause, longest))
             pause = _FIRST_PAUSE if lost.is_set() else min(2 * pause, _SEARCH_SECONDS)
 
     async def _attempt(self, address: str, name: str) -> bool:

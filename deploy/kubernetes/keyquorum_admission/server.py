@@ -148,7 +148,8 @@ async def _follow(certificate: Certificate, metrics: Metrics, seconds: int, aske
     """Look for new files every few seconds, and when ``asked``."""
     while True:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(asked.wait(), seconds)
+            async with asyncio.timeout(seconds):
+                await asked.wait()
         asked.clear()
         try:
             changed = certificate.reload()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from types import TracebackType
 from typing import Self
 
@@ -15,6 +15,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import may_pass
 from keyquorum_runtime.tracing import Span
+from keyquorum_runtime.waiting import set_within
 
 __all__ = ["GATHER_SECONDS", "HEARTBEAT_SECONDS", "Heartbeat"]
 
@@ -103,8 +104,7 @@ class Heartbeat:
     async def _beat(self) -> None:
         while True:
             if self._gather and self._unreported:
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._urgent.wait(), self._gather)
+                await set_within(self._urgent, self._gather)
             try:
                 response = await self._report()
             except KeyquorumError as error:
@@ -119,10 +119,7 @@ class Heartbeat:
                 if response.cancelled:
                     self.cancelled = True
                     self._cancel()
-            try:
-                await asyncio.wait_for(self._changed.wait(), self._every)
-            except TimeoutError:
-                continue
+            await set_within(self._changed, self._every)
 
     async def _report(self) -> pb.ReportResponse:
         async with self._reporting:

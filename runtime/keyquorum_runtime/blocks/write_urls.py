@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum_protos.v1 import data_store_pb2 as pb
+from keyquorum_runtime.waiting import set_within
 
 __all__ = ["WriteUrls"]
 
@@ -48,9 +48,7 @@ class WriteUrls:
 
     async def _ask(self, group: _Group) -> None:
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_WAIT_SECONDS):
-                    await group.full.wait()
+            await set_within(group.full, _WAIT_SECONDS)
             self._close(group)
             first, *others = group.blocks
             located = await self._locate(pb.LocateBlockRequest(block=first, write=True, sends_check=True, also=others))

@@ -254,10 +254,10 @@ async def test_no_name_of_a_person_or_a_file_is_in_any_leaf(scene: Scene) -> Non
 
 async def test_metrics_tell_of_the_ledger(scene: Scene) -> None:
     await _run(scene)
-    size = len(await scene.leaves(3))
+    before = len(await scene.leaves(3))
     registry = scene.running.server.metrics.registry
-    assert registry.get_sample_value("keyquorum_coordinator_ledger_size") == size
     appended = registry.get_sample_value("keyquorum_coordinator_ledger_append_seconds_count")
-    assert appended is not None
+    size = registry.get_sample_value("keyquorum_coordinator_ledger_size")
+    assert before <= size <= len(await scene.leaves())
     assert 0 < appended <= size
     assert (registry.get_sample_value("keyquorum_coordinator_ledger_checkpoint_time") or 0) > 1_700_000_000

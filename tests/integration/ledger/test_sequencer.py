@@ -61,6 +61,16 @@ async def test_appends_that_come_together_share_a_checkpoint(tmp_path: Path) -> 
     await sequencer.close()
 
 
+async def test_a_repeated_leaf_counts_in_no_batch(tmp_path: Path) -> None:
+    _, log = make_log(tmp_path)
+    batches: list[int] = []
+    sequencer = Sequencer(log, on_batch=lambda count, seconds: batches.append(count))
+    for numbers in ([0], [0], [0, 1, 1, 2]):
+        await asyncio.gather(*(sequencer.append(leaf(n), b"%d" % n) for n in numbers))
+    await sequencer.close()
+    assert batches == [1, 2]
+
+
 async def test_a_batch_window_waits_for_more(tmp_path: Path) -> None:
     _, log = make_log(tmp_path)
     batches: list[int] = []

@@ -15,6 +15,7 @@ from keyquorum.cli.ui import auditor, output
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.ui.signals import stop_event
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_runtime.waiting import set_within
 
 if TYPE_CHECKING:
     from keyquorum.admin.audit.events import Event
@@ -253,10 +254,7 @@ async def _follow(monitor: Monitor, voice: _Voice, interval: float | None) -> No
         if interval is None:
             return
         first = False
-        try:
-            await asyncio.wait_for(stop.wait(), interval)
-        except TimeoutError:
-            continue
+        await set_within(stop, interval)
 
 
 async def _look(monitor: Monitor, voice: _Voice, first: bool) -> None:

@@ -9,7 +9,6 @@ answers.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
@@ -51,6 +50,7 @@ from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import Outcome, Receipt
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.waiting import set_within
 
 __all__ = ["ProvenLeaf", "ReceiptRecord", "ReleaseRecord", "Releases", "load_release"]
 
@@ -348,8 +348,7 @@ class Releases:
 
     async def _opened(self, job_id: str, patience: float) -> None:
         """The job's next change usually comes within ``patience`` seconds, and then saves this transaction."""
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._jobs.changes(job_id).wait(), patience)
+        if await set_within(self._jobs.changes(job_id), patience):
             return
         try:
             await self._jobs.opened(job_id)

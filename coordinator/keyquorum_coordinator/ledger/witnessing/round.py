@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_status
+from keyquorum_runtime.waiting import set_within
 
 __all__ = ["Round"]
 
@@ -53,9 +54,7 @@ class Round:
 
     async def wait(self) -> None:
         """Wait for all answers, but at most 5 s. Those so far may be enough."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_ROUND_SECONDS):
-                await self.done.wait()
+        await set_within(self.done, _ROUND_SECONDS)
 
     async def wait_for(self, enough: Callable[[Iterable[str]], bool]) -> None:
         """As :meth:`wait`, but only until the custodians that have answered are ``enough``."""

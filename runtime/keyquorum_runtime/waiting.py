@@ -1,0 +1,36 @@
+"""Waits for events and tasks without losing a cancellation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final
+
+__all__ = ["end_tasks", "set_within"]
+
+_CANCEL_AGAIN_SECONDS: Final = 2.0
+
+
+async def set_within(event: asyncio.Event, seconds: float | None) -> bool:
+    """Wait for the event, at most so long. Returns whether it came.
+
+    In Python 3.11, ``asyncio.wait_for`` drops a cancellation that arrives together with the event."""
+    try:
+        async with asyncio.timeout(seconds):
+            return await event.wait()
+    except TimeoutError:
+        return False
+
+
+async def end_tasks(tasks: Iterable[asyncio.Future[object]]) -> None:
+    """Cancel the tasks, and wait until they have ended. Their errors are ignored.
+
+    A library can turn a cancellation into an error, after which a loop would try again. So this cancels repeatedly."""
+    running = set(tasks)
+    while running:
+        for task in running:
+            task.cancel()
+        ended, running = await asyncio.wait(running, timeout=_CANCEL_AGAIN_SECONDS)
+        for task in ended:
+            if not task.cancelled():
+                task.exception()
