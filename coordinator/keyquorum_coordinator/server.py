@@ -500,10 +500,13 @@ class CoordinatorServer:
         for name, serves in ready.items():
             await self._health.set(name, states.SERVING if serves else states.NOT_SERVING)
 
-    def _ceremony_ended(self) -> None:
+    def _ceremony_ended(self, leaves_work: bool) -> None:
         # The caller's answer goes first. If the process ends meanwhile, the next start does this work.
-        for wake in (self.outbox.wake, self.tending.wake):
-            asyncio.get_running_loop().call_later(_ANSWER_LEAVES, wake)
+        later = asyncio.get_running_loop().call_later
+        later(_ANSWER_LEAVES, self.outbox.wake)
+        self.tending.notices.changed()
+        if leaves_work:  # a round reads all epochs, and would slow down the next rotation
+            later(_ANSWER_LEAVES, self.tending.wake)
         self.sealing_keys.wake()
 
     async def _resume(self) -> None:

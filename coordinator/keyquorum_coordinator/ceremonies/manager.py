@@ -41,6 +41,7 @@ Spared = Callable[[], Awaitable[Collection[str]]]
 """Returns the keys for which only a drill may start or resume ceremonies now."""
 
 _MAX_RUNNING = 32
+_LONG_RETENTION = 3600  # seconds
 _OVERTAKEN_PAUSE = 0.5
 _NOTICEABLE = 0.2  # seconds
 _RUNNING: Final = tuple(step for step in Step if step not in ENDED)
@@ -132,7 +133,9 @@ class _Run(Followed[CeremonyProgress]):
 class Ceremonies:
     """All ceremonies and key epochs of this coordinator.
 
-    ``clock`` returns unix seconds. ``on_end`` is called after a ceremony has ended and its leaf is in the outbox.
+    ``clock`` returns unix seconds. ``on_end`` is called after a ceremony has ended and its leaf is in the outbox. It is
+    told whether a repair or erasure may be due now.
+
     ``spared`` returns the keys whose ceremonies are not resumed now, because a drill rehearses that. ``changes`` is
     needed if the ledger decides."""
 
@@ -142,7 +145,7 @@ class Ceremonies:
         fanout: Fanout,
         *,
         clock: Callable[[], float] = time.time,
-        on_end: Callable[[], None] = lambda: None,
+        on_end: Callable[[bool], None] = lambda leaves_work: None,
         spared: Spared = nothing_spared,
         changes: Changes | None = None,
     ) -> None:
@@ -296,7 +299,7 @@ class Ceremonies:
         await driver.cancel(error)
         if run is not None:
             run.wake()
-        self._on_end()
+        self._on_end(True)
         found = await self._database.read(lambda session: _record(session, ceremony_id))
         assert found is not None  # noqa: S101 - ceremonies are never deleted
         return found
@@ -400,7 +403,7 @@ class Ceremonies:
             raise
         finally:
             self._runs.pop(plan.ceremony_id, None)
-            self._on_end()
+            self._on_end(_leaves_work(plan, run))
             # The task counts as done only after this function returns, so followers are woken after that.
             asyncio.get_running_loop().call_soon(run.wake)
 
@@ -410,6 +413,13 @@ class Ceremonies:
         if finished is not None:
             run.add(finished)
         return finished is not None
+
+
+def _leaves_work(plan: CeremonyPlan, run: _Run) -> bool:
+    """False after a rotation in which everyone took part, and whose earlier epoch stays for a while."""
+    if plan.kind is not Kind.ROTATE or run.error is not None or not run.events:
+        return True
+    return run.events[-1].done < len(plan.quorum.ids) or plan.policy.retain_seconds < _LONG_RETENTION
 
 
 def _refuse_rivals(session: Session, plan: CeremonyPlan) -> None:

@@ -416,7 +416,7 @@ class Drills:
                 around.database,
                 fanout,
                 clock=around.clock,
-                on_end=around.outbox.wake,
+                on_end=lambda _: around.outbox.wake(),
                 changes=around.ceremonies.changes,
             )
 

@@ -101,6 +101,16 @@ async def test_a_key_is_rotated_and_the_old_epoch_still_derives(scene: CeremonyS
     assert kinds == [("generate", 1, ""), ("rotate", 2, "")]
 
 
+async def test_only_a_rotation_that_leaves_work_asks_for_maintenance_at_once(scene, monkeypatch):
+    await scene.generate()
+    told = []
+    monkeypatch.setattr(scene.running.server.ceremonies, "_on_end", told.append)
+    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.down("is-1")
+    await scene.run(await scene.plan(Kind.ROTATE))
+    assert told == [False, True]
+
+
 async def test_an_absent_custodian_is_stale_and_repaired_when_it_is_back(scene: CeremonyScene) -> None:
     await scene.generate()
     await scene.down("is-1")
