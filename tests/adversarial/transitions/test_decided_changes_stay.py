@@ -9,20 +9,21 @@ from functools import partial
 from itertools import permutations
 from json import loads
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_coordinator.ledger.restoring import continuing
+from keyquorum_coordinator.ledger.restoring import continuing, lost_log
 from keyquorum_coordinator.ledger.restoring.lost_log import Report, enter_lost_changes, in_order
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, make_engine
-from keyquorum_core.changes.owners import ended
+from keyquorum_core.changes.owners import ServiceValue, ended
 from keyquorum_core.changes.rules import MAX_CONTENT, leaf_of
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.leaves.types import Change
 from keyquorum_custodian.keystore.database import Vault
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
@@ -138,7 +139,32 @@ def test_a_new_log_repeats_whatever_a_hostile_coordinator_had_decided(committee,
     continue_honestly(committee)
 
 
-def test_one_custodian_does_not_set_the_time_of_a_new_log_ahead(committee):
+@pytest.mark.parametrize("far", [False, True], ids=["tomorrow", "the highest time"])
+def test_corrupt_custodians_cannot_deny_a_decided_change_with_a_future_date(tmp_path, monkeypatch, far):
+    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    let_ledger_decide(committee)
+    *corrupt, _absent, cosigner, knowing = committee.ids
+    date = MAX_INTEGER if far else committee.clock.now + DAY
+    committee.ledger.enter(decided := withdrawal(committee, ends=(GRANT,)), at=date)
+    vouch(committee, [cosigner])
+    vouch(committee, [knowing], [*corrupt, cosigner])  # the corrupt ones sign, and will report nothing of it
+    assert knowing_decided(committee, decided) == {knowing}
+    committee.ledger.enter(only_read := withdrawal(committee, service="other"), at=date)
+    vouch(committee, [cosigner])
+    monkeypatch.setattr(lost_log, "_log", log := Mock())
+    continue_honestly(committee)
+    log.warning.assert_called_once_with("ledger.time_ahead", custodian=knowing, ledger_time=date)
+
+    owner = committee.owner
+    value = ServiceValue(owner=owner.name, identity=owner.identity.public, name="api")
+    committee.ledger.enter(new := value.signed(owner.identity, committee.roster, committee.clock.now, "", date + 600))
+    vouch(committee)
+    for change in (decided, only_read, new):
+        assert knowing_decided(committee, change) == set(committee.ids)
+    committee.close()
+
+
+def test_an_undecided_change_at_one_custodian_does_not_set_the_time_of_a_new_log_ahead(committee):
     committee.ledger.enter(withdrawal(committee, ends=(GRANT,)), at=committee.clock.now + DAY)
     vouch(committee, ["ch-1"])
     continue_honestly(committee)

@@ -63,7 +63,7 @@ async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Con
             _log.warning("ledger.no_old_changes", custodian=link.id)
     if not fanout.quorum.is_qualified(reports):
         raise UnavailableError(Reason.UNAVAILABLE, "too few custodians have sent the old ledger's changes")
-    for name, leaf in in_order(list(_until_false_dates(reports, fanout, now))).items():
+    for name, leaf in in_order(_without_needless_future(reports, fanout, now)).items():
         try:
             await sequencer.append(leaf, name)
         except StateError as error:
@@ -88,18 +88,27 @@ async def _report_of(link: Link, contents: Contents) -> Report:
     return Report(leaves, decided)
 
 
-def _until_false_dates(reports: Mapping[str, Report], fanout: Fanout, now: int) -> Iterator[Report]:
-    """Each report up to its first leaf from the future that no quorum has read."""
+def _without_needless_future(reports: Mapping[str, Report], fanout: Fanout, now: int) -> list[Report]:
+    """Each report up to its first leaf that would set the ledger's time ahead, and that the new log can do without.
+
+    The ledger's time never goes back. A future one stops nothing, but last moments no longer pass."""
     read = {name: set(report.leaves) for name, report in reports.items()}
-
-    def is_credible(leaf: bytes) -> bool:
-        if Change.parse(leaf).time <= now + CLOCK_SKEW:
-            return True
-        # One lying custodian could set the ledger's time far ahead.
-        return fanout.quorum.is_qualified({name for name in read if leaf in read[name]})
-
-    for report in reports.values():
-        yield Report(list(takewhile(is_credible, report.leaves)), report.decided)
+    times = {leaf: Change.parse(leaf).time for leaf in set[bytes]().union(*read.values())}
+    shared = now + CLOCK_SKEW
+    for leaf, time in times.items():
+        if time > shared and fanout.quorum.is_qualified({name for name in read if leaf in read[name]}):
+            shared = time
+    latest = shared
+    for name, report in reports.items():
+        # Corrupt custodians can deny a decided leaf, and the honest one accepts no log without it.
+        decided = max((times[leaf] for leaf in report.leaves[: report.decided]), default=0)
+        latest = max(latest, decided)
+        if decided > shared:
+            _log.warning("ledger.time_ahead", custodian=name, ledger_time=decided)
+    return [
+        Report(list(takewhile(lambda leaf: times[leaf] <= latest, report.leaves)), report.decided)
+        for report in reports.values()
+    ]
 
 
 def in_order(reports: Sequence[Report]) -> dict[bytes, bytes]:
