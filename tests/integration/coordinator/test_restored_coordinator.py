@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sqlite3
+import threading
+import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -129,7 +131,10 @@ class Scene:
 def last_copy(file: Path) -> int:
     if not file.exists():
         return -1
-    with sqlite3.connect(file) as connection:
+    with closing(sqlite3.connect(file)) as connection:
+        # The custodian's thread creates the file first, and then the table.
+        if not connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'leaves'").fetchall():
+            return -1
         return int(connection.execute("SELECT coalesce(max(number), -1) FROM leaves").fetchone()[0])
 
 
@@ -252,6 +257,22 @@ async def test_a_backup_from_before_a_wrong_stored_leaf_gets_the_signed_one_from
     async with scene.coordinator() as running:
         await scene.release(running)
         assert all_leaves(running.server.sequencer._ledger)[: len(before)] == before
+
+
+async def test_a_stopped_coordinator_no_longer_uses_its_stores(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A connection that stays open prevents a copy of the database, or keeps data out of it."""
+    began, ended = threading.Event(), threading.Event()
+
+    def slowly() -> str:
+        began.set()
+        time.sleep(1)
+        ended.set()
+        return ""
+
+    async with scene.coordinator() as running:
+        monkeypatch.setattr(running.server.sequencer._ledger, "server", slowly)
+        await eventually(began.is_set)
+    assert ended.is_set()
 
 
 @pytest.mark.parametrize("damage", ["lost leaves", "another leaf than the signed one"])

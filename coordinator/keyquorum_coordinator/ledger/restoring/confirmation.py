@@ -30,7 +30,7 @@ import grpc.aio
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.log import Log
-from keyquorum_coordinator.ledger.restoring.recovery import Holder, Recovery
+from keyquorum_coordinator.ledger.restoring.recovery import Holder, Recovery, uninterrupted
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import together
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError, failure
@@ -152,7 +152,7 @@ class Confirmation:
 
     async def _look(self) -> bool:
         """Ask and decide. Returns whether to do it again at once."""
-        server = await asyncio.to_thread(self._ledger.server)
+        server = await uninterrupted(self._ledger.server)
         due = [link for link in self._fanout.links.values() if self._due(link)]
         if self.state == "current" and not due and self._ledger.confirmed:
             return False
@@ -192,7 +192,7 @@ class Confirmation:
     # -- deciding -----------------------------------------------------------------------------------------------------
 
     async def _decide(self, server: str) -> bool:
-        await asyncio.to_thread(self._ledger.follow)
+        await uninterrupted(self._ledger.follow)
         signed = {name: known.signed for name, known in self._known.items() if known.signed is not None}
         proven = max([*signed.values(), self._ledger.newest], key=lambda each: each.checkpoint.size)
         size, target = self._ledger.size, proven.checkpoint.size
@@ -207,7 +207,7 @@ class Confirmation:
         if self._fanout.quorum.is_qualified(ahead):
             self._stop("behind", _behind(size, max(claimed.values()), ahead, None))
             return False
-        apart = await asyncio.to_thread(self._apart, signed)
+        apart = await uninterrupted(self._apart, signed)
         if apart and not self._outvoted(apart, signed):
             theirs = max(apart.values(), key=lambda each: each.checkpoint.size)
             same = [each for each in apart.values() if each.checkpoint == theirs.checkpoint]
@@ -220,7 +220,7 @@ class Confirmation:
                 await self._pass_on(max(signed.values(), key=lambda each: each.checkpoint.size))
             return False
         if self.state != "current" or not self._ledger.confirmed:
-            await asyncio.to_thread(self._ledger.confirm, server)
+            await uninterrupted(self._ledger.confirm, server)
             self._continue()
         return False
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
 import grpc.aio
 
@@ -23,12 +23,25 @@ from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Holder", "Recovery"]
+__all__ = ["Holder", "Recovery", "uninterrupted"]
 
 _ANSWER_SECONDS: Final = 10.0
 _SECONDS_PER_LEAF: Final = 0.01
+_T = TypeVar("_T")
 
 _log = logger()
+
+
+async def uninterrupted(call: Callable[..., _T], *arguments: object) -> _T:
+    """As :func:`asyncio.to_thread`, but a cancellation waits for the thread.
+
+    Otherwise it could use the log's stores after they were closed, and leave a connection open."""
+    running = asyncio.get_running_loop().run_in_executor(None, call, *arguments)
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        await asyncio.gather(running, return_exceptions=True)
+        raise
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +66,7 @@ class Recovery:
 
         Raises ``STORAGE`` if the log's stores fail."""
         first, end = self._ledger.size, target.checkpoint.size
-        tiled = await asyncio.to_thread(self._ledger.tiles.leaves, first, end)
+        tiled = await uninterrupted(self._ledger.tiles.leaves, first, end)
         if first + len(tiled) == end and await self._add(first, tiled, target, "the object store"):
             return True
         for holder in holders:
@@ -89,7 +102,7 @@ class Recovery:
 
     async def _add(self, first: int, leaves: Sequence[bytes], target: SignedCheckpoint, source: str) -> bool:
         try:
-            await asyncio.to_thread(self.add, first, leaves, target)
+            await uninterrupted(self.add, first, leaves, target)
         except KeyquorumError as error:
             _log.warning("ledger.copy_not_used", source=source, reason=str(error.reason), message=error.message)
             return False
