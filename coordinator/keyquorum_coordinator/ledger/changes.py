@@ -16,10 +16,10 @@ import grpc.aio
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.contents import Contents, follows
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
-from keyquorum_coordinator.ledger.restoring.void_rosters import follows, repeat_void_rosters
+from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_void_rosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database

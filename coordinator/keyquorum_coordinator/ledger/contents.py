@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final
 
 import grpc.aio
@@ -26,12 +26,12 @@ from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import peek_roster
+from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Contents"]
+__all__ = ["Contents", "follows"]
 
 _CHANGE: Final = f'"type":"{Change.TYPE}"'.encode()
 _AT_ONCE: Final = 16 << 20
@@ -133,17 +133,37 @@ class Contents:
         return await self._database.read(read)
 
     async def rosters(self, after: int) -> dict[str, bytes]:
-        """The stored rosters after this version, by digest. Of several copies, the one with the most signatures."""
-        query = (
-            select(ChangeRow.digest, ChangeRow.content).where(ChangeRow.kind == ROSTER.kind).order_by(ChangeRow.size)
-        )
-        found = await self._database.read(lambda session: {row.digest: row.content for row in session.execute(query)})
-        return await self._database.call(lambda: {k: v for k, v in found.items() if peek_roster(v).version > after})
+        """The stored rosters after this version, by digest. Of several copies, the largest with valid signatures."""
+        query = select(ChangeRow.digest).where(ChangeRow.kind == ROSTER.kind).distinct()
+        found = {}
+        for digest in await self._database.read(lambda session: list(session.scalars(query))):
+            roster = await self.roster(digest)
+            if roster is None or roster.version <= after:
+                continue
+            before = await self.roster(roster.previous)
+            async for envelope in self.copies_of_roster(digest):
+                # A lying custodian can report a larger copy with false signatures for a new log.
+                if before is None or await self._database.call(follows, envelope, before):
+                    found[digest] = envelope
+                    break
+        return found
 
-    async def copies_of_roster(self, digest: str) -> list[bytes]:
-        """The stored envelopes of one roster. Their signatures are NOT VERIFIED."""
-        query = select(ChangeRow.content).where(ChangeRow.digest == digest, ChangeRow.kind == ROSTER.kind)
-        return await self._database.read(lambda session: list(session.scalars(query)))
+    async def roster(self, digest: str) -> Roster | None:
+        """The stored roster with this digest. Its signatures are NOT VERIFIED."""
+        query = select(ChangeRow.content).where(ChangeRow.digest == digest, ChangeRow.kind == ROSTER.kind).limit(1)
+        envelope = await self._database.read(lambda session: session.scalar(query))
+        return None if envelope is None else await self._database.call(peek_roster, envelope)
+
+    async def copies_of_roster(self, digest: str) -> AsyncIterator[bytes]:
+        """The stored envelopes of one roster, the largest first. Their signatures are NOT VERIFIED.
+
+        They are loaded one at a time, because a lying custodian can add many. With a limit on their number, it could
+        push out the true one."""
+        same = ChangeRow.digest == digest, ChangeRow.kind == ROSTER.kind
+        query = select(ChangeRow.content_sha256).where(*same).order_by(ChangeRow.size.desc())
+        for sha256 in await self._database.read(lambda session: list(session.scalars(query))):
+            if (row := await self.stored(sha256, of_leaf=True)) is not None:
+                yield row.content
 
     async def find(self, digest: str, *, of_leaf: bool = False) -> ChangeRow | None:
         """As :meth:`stored`, but asks the custodians for a change that the database lacks."""
@@ -179,6 +199,15 @@ class Contents:
             found.append(content)
             size += len(content)
         return found
+
+
+def follows(envelope: bytes, before: Roster) -> bool:
+    """Whether this roster is the valid successor of ``before``."""
+    try:
+        open_successor(envelope, before)
+    except KeyquorumError:
+        return False
+    return True
 
 
 def _row(content: bytes, now: int) -> ChangeRow:

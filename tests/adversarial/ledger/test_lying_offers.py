@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import tracemalloc
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -10,11 +11,12 @@ import pytest
 from keyquorum_coordinator.api import changes as api
 from keyquorum_coordinator.ledger import contents as stored
 from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_void_rosters
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.changes.owners import Withdrawal
-from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -104,6 +106,36 @@ def test_clients_never_get_an_offered_roster_with_false_signatures(scene, monkey
     scene.offers = [scene.first, real, json.dumps({**json.loads(real), "signatures": []}).encode().ljust(2 * len(real))]
     asyncio.run(scene.changes.take_offers())
     assert asyncio.run(scene.contents.rosters(scene.roster.version - 1)) == {scene.roster.digest: real}
+
+
+async def report_false_copies(scene, count):
+    """Store what a liar can report for a new log, with the true copy in the middle. Returns their size."""
+    real = scene.committee.roster_envelope
+    unsigned = json.dumps({**json.loads(real), "signatures": []}).encode()
+    false = [unsigned.ljust(4 * len(real) + number) for number in range(count)]
+    for each in (scene.first, unsigned, *false[::2], real, *false[1::2]):
+        await scene.contents.keep(each, limited=False)
+    return sum(map(len, false))
+
+
+async def test_clients_never_get_a_reported_roster_with_false_signatures(scene):
+    await report_false_copies(scene, 2)
+    found = await scene.contents.rosters(scene.roster.version - 1)
+    assert found == {scene.roster.digest: scene.committee.roster_envelope}
+
+
+async def test_false_copies_of_a_roster_neither_fill_the_memory_nor_push_out_the_true_one(scene):
+    size = await report_false_copies(scene, 200)
+    sequencer = AsyncMock(**{"find.return_value": None})
+    tracemalloc.start()
+    try:
+        assert await repeat_void_rosters(sequencer, scene.contents, scene.roster, 1)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < size / 2
+    entered = [call.args[0] for call in sequencer.append.call_args_list]
+    assert entered == [leaf_of(each, 1).to_bytes() for each in (scene.first, scene.committee.roster_envelope)]
 
 
 def test_a_huge_statement_does_not_make_the_answer_too_large_to_send(scene):

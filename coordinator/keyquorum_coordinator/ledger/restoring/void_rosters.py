@@ -8,27 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+from collections.abc import AsyncIterator
 
-from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.contents import Contents, follows
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.types import Change
-from keyquorum_core.operators.roster import Roster, peek_roster
-from keyquorum_core.operators.succession import open_successor
+from keyquorum_core.operators.roster import Roster
 
-__all__ = ["follows", "repeat_void_rosters"]
-
-
-def follows(envelope: bytes, before: Roster) -> bool:
-    """Whether this roster is the valid successor of ``before``."""
-    try:
-        open_successor(envelope, before)
-    except KeyquorumError:
-        return False
-    return True
+__all__ = ["repeat_void_rosters"]
 
 
 async def repeat_void_rosters(sequencer: Sequencer, contents: Contents, own: Roster, now: int) -> bool:
@@ -36,30 +26,36 @@ async def repeat_void_rosters(sequencer: Sequencer, contents: Contents, own: Ros
     of them or its signatures. Raises as :meth:`Sequencer.append`."""
     chain = await _chain(contents, own)
     before, place = None, -1
-    for roster, copies in chain:
-        signed = [each for each in copies if before is None or await asyncio.to_thread(follows, each, before)]
-        if not signed:
+    for roster in chain:
+        found = await _place_after(place, _signed_copies(contents, roster, before), sequencer, now)
+        if found is None:
             return False
-        before, place = roster, await _place_after(place, signed, sequencer, now)
+        before, place = roster, found
     return bool(chain)
 
 
-async def _chain(contents: Contents, own: Roster) -> list[tuple[Roster, list[bytes]]]:
-    """The rosters from the ledger's first one to ``own``, each with its envelopes. Empty if one is missing."""
+async def _chain(contents: Contents, own: Roster) -> list[Roster]:
+    """The rosters from the ledger's first one to ``own``. Empty if one is missing."""
     chain, digest = [], own.digest
-    while copies := await contents.copies_of_roster(digest):
-        roster = await asyncio.to_thread(peek_roster, copies[0])
-        chain.append((roster, copies))
+    while (roster := await contents.roster(digest)) is not None:
+        chain.append(roster)
         if digest == own.cluster_id:
             return chain[::-1]
         digest = roster.previous
     return []
 
 
-async def _place_after(place: int, copies: list[bytes], sequencer: Sequencer, now: int) -> int:
-    """The first leaf after ``place`` that has one of these envelopes as a roster. A missing one is appended."""
-    valid = []
-    for content in copies:
+async def _signed_copies(contents: Contents, roster: Roster, before: Roster | None) -> AsyncIterator[bytes]:
+    async for envelope in contents.copies_of_roster(roster.digest):
+        if before is None or await asyncio.to_thread(follows, envelope, before):
+            yield envelope
+
+
+async def _place_after(place: int, copies: AsyncIterator[bytes], sequencer: Sequencer, now: int) -> int | None:
+    """The first leaf after ``place`` that has one of these envelopes as a roster. A missing one is appended. None if
+    there is no envelope."""
+    valid, content = [], None
+    async for content in copies:
         sha256, count = hashlib.sha256(content).hexdigest(), 0
         while (found := await sequencer.find(change_id(sha256, count))) is not None:
             index, leaf = found[0], Change.parse(found[1])
@@ -68,4 +64,6 @@ async def _place_after(place: int, copies: list[bytes], sequencer: Sequencer, no
             count += 1
     if valid:
         return min(valid)
+    if content is None:
+        return None
     return (await sequencer.append(leaf_of(content, now).to_bytes(), change_id(sha256, count))).index
