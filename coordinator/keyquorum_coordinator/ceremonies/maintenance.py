@@ -11,6 +11,7 @@ import time
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import aclosing
 from functools import partial
+from operator import attrgetter
 
 import grpc.aio
 from sqlalchemy import select
@@ -186,7 +187,7 @@ class Tending:
 
     async def _order(self, epoch: KeyEpoch, kind: Kind, number: int, target: str = "") -> None:
         """Start a ceremony that the key's policy orders. Custodians check the plan."""
-        self._unapproved = [each for each in self._unapproved if self._ceremonies.drives(each.ceremony_id)]
+        self._unapproved = [each for each in self._unapproved if each in self._ceremonies.driven]
         # By target, because a custodian could hold up the others' repairs with one of its own.
         waiting = {each.target: each for each in self._unapproved if each.kind is kind}
         if target in waiting and waiting[target].key_id == epoch.key_id:
@@ -202,6 +203,11 @@ class Tending:
             now=self._now(),
             target=target,
         )
+        if kind is Kind.REPAIR:
+            # A repair that was resumed after a restart can still run, or have ended during this round.
+            plan = next((each for each in self._ceremonies.driven if _is_same_order(each, plan)), plan)
+            if target not in (await self._ceremonies.key(epoch.key_id, epoch.epoch)).stale:
+                return
         try:
             await self._follow(plan)
         except KeyquorumError as error:
@@ -343,6 +349,11 @@ class Tending:
 
     def _now(self) -> int:
         return int(self._clock())
+
+
+def _is_same_order(running: CeremonyPlan, new: CeremonyPlan) -> bool:
+    order = attrgetter("kind", "key_id", "epoch", "target", "ordered_by", "roster_digest")
+    return order(running) == order(new)
 
 
 def _waits(plan: CeremonyPlan) -> StateError:

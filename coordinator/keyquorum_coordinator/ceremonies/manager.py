@@ -117,8 +117,9 @@ class StoredCeremony:
 class _Run(Followed[CeremonyProgress]):
     """A ceremony that this coordinator is driving."""
 
-    def __init__(self, plan_envelope: bytes, question: Question | None) -> None:
+    def __init__(self, plan: CeremonyPlan, plan_envelope: bytes, question: Question | None) -> None:
         super().__init__()
+        self.plan = plan
         self.question = question
         self.plan_envelope = plan_envelope
         self.watched = False
@@ -313,9 +314,10 @@ class Ceremonies:
     def running(self) -> int:
         return sum(run.task is not None and not run.task.done() for run in self._runs.values())
 
-    def drives(self, ceremony_id: str) -> bool:
-        """Whether this coordinator is driving the ceremony now."""
-        return ceremony_id in self._runs
+    @property
+    def driven(self) -> list[CeremonyPlan]:
+        """The plans of the ceremonies that this coordinator is driving now."""
+        return [run.plan for run in self._runs.values()]
 
     async def close(self) -> None:
         """Stop driving all ceremonies. Their stored state does not change."""
@@ -368,7 +370,7 @@ class Ceremonies:
     def _start(
         self, plan: CeremonyPlan, envelope: bytes, question: Question | None = None, *, new: bool = False
     ) -> _Run:
-        run = self._runs[plan.ceremony_id] = _Run(envelope, question)
+        run = self._runs[plan.ceremony_id] = _Run(plan, envelope, question)
         run.task = asyncio.create_task(self._drive(plan, run, new=new))
         return run
 

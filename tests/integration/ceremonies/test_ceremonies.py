@@ -23,6 +23,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.ceremonies import order
 from tests.support.custodian import THREE, Committee, build_committee
 from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene, refusal
+from tests.support.scenes.coordinator import Running
 
 POLICY = KeyPolicy(rotate_after_seconds=3600, retain_seconds=600)
 
@@ -250,6 +251,31 @@ async def test_a_custodian_that_does_not_approve_its_own_repair_holds_up_no_othe
         await asyncio.wait_for(scene.running.server.tending.look(), 20)
     assert (await scene.epochs("key-2"))[0].stale == ([] if has_room else ["no-1"])
     assert scene.running.server.ceremonies.running == 1
+
+
+async def test_a_restarted_coordinator_starts_no_second_repair(
+    scene: CeremonyScene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def look() -> None:
+        server = scene.running.server
+        await until(lambda: all(link.connected for link in server.fanout.links.values()))
+        await server.ceremonies.resume()
+        await server.tending.look()
+
+    await scene.generate()
+    await scene.down("is-1")
+    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.up("is-1")
+    monkeypatch.setattr(scene.committee.nodes["is-1"].ceremonies.approvals, "automatic", lambda _: False)
+    await look()
+    await scene.running.stop()
+    scene.running = await Running.again(scene.running.config, scene.committee, clock=scene.committee.clock)
+    await look()
+    ceremonies = scene.running.server.ceremonies
+    assert ceremonies.running == 1
+    scene.approve("is-1")
+    await until(lambda: not ceremonies.running)
+    assert [each.step for each in await ceremonies.records() if each.kind == Kind.REPAIR] == ["done"]
 
 
 async def test_a_retired_epoch_stays_while_a_job_runs_on_it(scene: CeremonyScene, clock: Clock) -> None:
