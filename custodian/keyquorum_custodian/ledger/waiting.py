@@ -100,8 +100,10 @@ class WaitingPeriods:
                 continue
             if self._passes(self.to_end, self._open[digest]):
                 last = 0 if entered is None else peek_bulletin(entered.content).issued_at
-                if digest not in self._signed or peek_bulletin(self._signed[digest]).issued_at <= last:
-                    self._signed[digest] = said.sign(me, roster, max(now, last + 1))
+                date = max(now, last + 1)
+                while not self._has_new_word(digest, last):
+                    self._signed[digest] = said.sign(me, roster, date)
+                    date += 1
                 offered.append(self._signed[digest])
         return offered[:_OFFERED]
 
@@ -125,6 +127,14 @@ class WaitingPeriods:
         if any(each.means == waiting.CANCELLED for each in self._changes.restricting(waiting.topic(digest))):
             return False
         return waiting.waiting(digest, self._changes.without_kept()) is not None
+
+    def _has_new_word(self, digest: str, after: int) -> bool:
+        """Whether the word that is signed for this change has a later date, and the ledger lacks it."""
+        if digest not in self._signed:
+            return False
+        word = peek_bulletin(self._signed[digest])
+        # The coordinator chooses the order, so the word that has entered last need not have the latest date.
+        return word.issued_at > after and self._changes.index_of(word.digest) is None
 
     def _by_importance(self) -> list[tuple[str, int]]:
         # Anyone can make changes that wait. They must not hide those for whose names this custodian has vouched.
