@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import Changes
@@ -28,13 +29,9 @@ __all__ = [
 
 async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
     """The transfers that lead from this identity to the one that acts for it now. Raises ``NO_QUORUM``."""
-    from keyquorum_core.changes.transfers import Step, retired
+    from keyquorum_core.changes.transfers import follow_stated, walk_steps
 
-    steps = list[Step]()
-    while means := await _meaning(changes, retired(fingerprint)):
-        steps.append(Step.parse(means))
-        fingerprint = steps[-1].heir_fingerprint
-    return steps
+    return await follow_stated(walk_steps(fingerprint), partial(_meaning, changes))
 
 
 async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
@@ -50,32 +47,25 @@ async def _meaning(changes: Changes, mark: Topic) -> str:
     return (await changes.read([mark])).statements.newest(mark).means
 
 
-async def _chains_of(changes: Changes, name: str, *, of_any_heir: bool = False) -> list[list[str]]:
-    """The fingerprints of the retired identities in each chain that leads to the name's heir."""
-    from keyquorum_core.changes.transfers import displaced, joined, transferred
+async def _holders(changes: Changes, name: str, *, of_any_heir: bool = False) -> list[list[str]]:
+    from keyquorum_core.changes.transfers import follow_stated, walk_holders
 
-    chains, first = list[list[str]](), await _meaning(changes, transferred(name))
-    while first:
-        chains.append([first, *(each.heir_fingerprint for each in await steps_from(changes, first))])
-        first = await _meaning(changes, displaced(first))
-    return [each[:-1] for each in (chains if of_any_heir else joined(chains))]
+    return await follow_stated(walk_holders(name, of_any_heir=of_any_heir), partial(_meaning, changes))
 
 
-async def is_own(session: Session, identity: PublicIdentity, *, any_name: bool = False) -> bool:
-    """Whether this is the caller's identity, or one whose heir the caller is. Without ``any_name``, it must have had
-    the name that the caller acts for."""
+async def is_own(session: Session, identity: PublicIdentity) -> bool:
+    """Whether this is the caller's identity, or one from which the caller has inherited the name that it acts for."""
     me, changes = await session.unlocked("owner"), session.changes("owner")
     own = me.owner_identity
     if identity == own or identity in session.inherited:
         return True
     if changes is None:
         return False
-    steps = await steps_from(changes, identity.fingerprint)
-    if all(each.heir_fingerprint != own.fingerprint for each in steps):
-        return False
+    from keyquorum_core.changes.transfers import follow_stated, walk_inheritance
+
     # An owner whose name the caller has accepted keeps its key. It could seal data or sign services as the caller.
-    is_named = any_name or steps[0].owner == me.name
-    if not is_named and all(identity.fingerprint not in each for each in await _chains_of(changes, me.name)):
+    steps = await follow_stated(walk_inheritance(me.name, identity.fingerprint), partial(_meaning, changes))
+    if all(each.heir_fingerprint != own.fingerprint for each in steps):
         return False
     session.inherited.add(identity)
     return True
@@ -114,7 +104,8 @@ async def require_sealer(session: Session, about: Description) -> None:
 
 async def _may_seal(session: Session, about: Description, signer: PublicIdentity) -> bool:
     """Whether the signer is the owner, or is or was a member who may store its data."""
-    if await _answers_for(session, about, signer) and await is_own(session, signer, any_name=True):
+    # An heir that has lost the name could seal new data in the name of the identity before it.
+    if await _answers_for(session, about, signer) and await is_own(session, signer):
         return True
     from keyquorum_core.changes.delegations import sealer
 
@@ -134,13 +125,13 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
 
 async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity]:
     """All retired identities that had this name, or had inherited it. They can have different heirs."""
-    chains = await _chains_of(changes, name, of_any_heir=True)
-    return await _identities(changes, [each for chain in chains for each in chain])
+    chains = await _holders(changes, name, of_any_heir=True)
+    return await _identities(changes, [each for chain in chains for each in reversed(chain)])
 
 
 async def earlier_by_chain(changes: Changes, name: str) -> list[list[PublicIdentity]]:
     """The retired identities in each chain that leads to the name's heir, the latest first."""
-    return [await _identities(changes, each[::-1]) for each in await _chains_of(changes, name)]
+    return [await _identities(changes, each) for each in await _holders(changes, name)]
 
 
 async def _identities(changes: Changes, retired: list[str]) -> list[PublicIdentity]:

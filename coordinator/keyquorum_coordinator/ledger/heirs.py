@@ -22,7 +22,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import transfers, waiting
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import Step, Transfer, retired, transferred
+from keyquorum_core.changes.transfers import Step, Transfer, follow_stated, retired, transferred, walk_steps
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 
@@ -55,12 +55,9 @@ class Heirs:
 
     async def steps(self, fingerprint: str, *, sure: bool = False) -> list[Step]:
         """The transfers that lead from this identity to the one that acts for it now."""
-        steps = list[Step]()
+        first = retired(fingerprint)
         # After the first step, the owner's calls go to the custodians anyway.
-        while means := await self._means(retired(fingerprint), sure and not steps):
-            steps.append(Step.parse(means))
-            fingerprint = steps[-1].heir_fingerprint
-        return steps
+        return await follow_stated(walk_steps(fingerprint), lambda mark: self._means(mark, sure and mark == first))
 
     async def has_name(self, name: str, fingerprint: str) -> bool:
         """Whether a quorum knows this identity under this name now. Raises ``NO_QUORUM``."""

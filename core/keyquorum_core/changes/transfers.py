@@ -2,14 +2,17 @@
 
 Keys and digests depend on the name and on the identity that sealed the data, so both stay as they are. A transfer only
 *retires* an identity, and names the owner that acts in its place from then on. That owner must accept it.
+
+Each rule that follows transfers is a :data:`Walk`. So it is the same for a custodian, which has the ledger, and for a
+client, agent or coordinator, which asks a quorum.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, TypeAlias, TypeVar, cast
 
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.standing import first_named, renamed, require_not_revoked
@@ -32,10 +35,12 @@ __all__ = [
     "Acceptance",
     "Step",
     "Transfer",
+    "Walk",
     "acceptance_topic",
     "displaced",
+    "follow",
+    "follow_stated",
     "heirs_name",
-    "joined",
     "judge_acceptance",
     "judge_transfer",
     "open_acceptance",
@@ -49,6 +54,9 @@ __all__ = [
     "take_effect",
     "transfer_topic",
     "transferred",
+    "walk_holders",
+    "walk_inheritance",
+    "walk_steps",
 ]
 
 KIND: Final = "transfer"
@@ -56,6 +64,11 @@ ACCEPTANCE: Final = "acceptance"
 _MAX_ENVELOPE: Final = 1 << 20
 _MAX_ACCEPTANCE: Final = 32 << 10
 """It needs only one identity and one signature."""
+
+_T = TypeVar("_T")
+Walk: TypeAlias = Generator[Topic, str, _T]
+"""Yields each mark that it needs, and is sent its meaning, which is empty if the mark is not set. :func:`follow` and
+:func:`follow_stated` run it."""
 
 
 def transfer_topic(fingerprint: str) -> Topic:
@@ -81,7 +94,8 @@ def transferred(name: str) -> Topic:
 
 
 def displaced(fingerprint: str) -> Topic:
-    """The mark that means the identity in whose place this one came into the mark :func:`transferred`."""
+    """The mark of the chain that this identity's own has replaced in the mark :func:`transferred`. It means the first
+    identity of that chain, and the last one at that time, with a space between them."""
     return Topic("displaced", fingerprint)
 
 
@@ -114,26 +128,91 @@ class Step:
         return Step(owner, heir, fingerprint, by == "operators")
 
 
-def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> list[tuple[Step, InForce]]:
-    """The transfers that lead from this identity to the one that acts for it now, each with its mark."""
-    steps: list[tuple[Step, InForce]] = []
+def walk_steps(fingerprint: str) -> Walk[list[Step]]:
+    """The transfers that lead from this identity to the one that acts for it now. Raises ``STATE``."""
+    steps: list[Step] = []
     seen = {fingerprint}
-    while (mark := look_up(retired(fingerprint))) is not None:
-        step = Step.parse(mark.means)
+    while means := (yield retired(fingerprint)):
+        step = Step.parse(means)
         # One ledger has no heir with two names and no circle, but a custodian can also keep marks from a lost one.
-        if steps and steps[-1][0].heir != step.owner:
-            raise RefusedError(Reason.STATE, f"the heir {steps[-1][0].heir} has retired as {step.owner}")
-        steps.append((step, mark))
+        if steps and steps[-1].heir != step.owner:
+            raise RefusedError(Reason.STATE, f"the heir {steps[-1].heir} has retired as {step.owner}")
+        steps.append(step)
         if (fingerprint := step.heir_fingerprint) in seen:
             raise RefusedError(Reason.STATE, f"the transfers of {step.owner} form a circle")
         seen.add(fingerprint)
     return steps
 
 
-def joined(chains: list[list[str]]) -> list[list[str]]:
-    """Those of a name's chains that end where the present one does, which is the first. Each lists fingerprints."""
-    # An heir that has lost the name could pass it on.
-    return [each for each in chains if each[-1] == chains[0][-1]]
+def walk_holders(name: str, *, of_any_heir: bool = False) -> Walk[list[list[str]]]:
+    """For each chain of this name, the fingerprints that had the name when they were retired. Both have the latest
+    first. Without ``of_any_heir``, a chain must end where the present one does. Raises ``STATE``."""
+    chains, holders = dict[str, list[str]](), set[str]()
+    first, last = (yield transferred(name)), ""
+    while first and first not in chains:  # marks from a lost log can form a circle
+        steps = yield from walk_steps(first)
+        chain = [first, *(each.heir_fingerprint for each in steps)]
+        if not chains:
+            holders.update(chain[:-1])
+        # An heir that has lost the name could go on signing under it, and then hand itself to the new heir.
+        elif last in chain:
+            holders.update(chain[: chain.index(last)])
+        else:  # the mark is from a lost log, which had other steps
+            holders.add(first)
+        chains[first] = chain
+        first, _, last = (yield displaced(first)).partition(" ")
+    found = list(chains.values())
+    # The name's heir has inherited nothing from a chain that ends elsewhere.
+    if not of_any_heir:
+        found = [chain for chain in found if chain[-1] == found[0][-1]]
+    return [[each for each in reversed(chain[:-1]) if each in holders] for chain in found]
+
+
+def walk_inheritance(name: str, fingerprint: str) -> Walk[list[Step]]:
+    """The transfers that pass on what this identity has signed under this name. There are none unless it had the name
+    when it was retired. Raises ``STATE``."""
+    steps = yield from walk_steps(fingerprint)
+    if not steps or steps[0].owner == name:
+        return steps
+    chains = yield from walk_holders(name)
+    # Any owner can sign under another name, and then hand itself to the owner of that name.
+    if all(fingerprint not in each for each in chains):  # check
+        return []
+    return steps
+
+
+def follow(walk: Walk[_T], look_up: Callable[[Topic], InForce | None]) -> _T:
+    """The result of a walk through a ledger."""
+    try:
+        topic = next(walk)
+        while True:
+            mark = look_up(topic)
+            topic = walk.send("" if mark is None else mark.means)
+    except StopIteration as end:
+        return cast("_T", end.value)
+
+
+async def follow_stated(walk: Walk[_T], meaning: Callable[[Topic], Awaitable[str]]) -> _T:
+    """The result of a walk through what a quorum states."""
+    try:
+        topic = next(walk)
+        while True:
+            topic = walk.send(await meaning(topic))
+    except StopIteration as end:
+        return cast("_T", end.value)
+
+
+def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> list[tuple[Step, InForce]]:
+    """The result of :func:`walk_steps` in a ledger, each step with its mark."""
+    marks: list[InForce] = []
+
+    def noting(topic: Topic) -> InForce | None:
+        if (mark := look_up(topic)) is not None:
+            marks.append(mark)
+        return mark
+
+    steps = follow(walk_steps(fingerprint), noting)
+    return list(zip(steps, marks, strict=True))
 
 
 def retired_error(step: Step) -> RefusedError:
@@ -343,7 +422,7 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
         marks[transferred(found.owner)] = own
         # The grants and services of the earlier chain go on, so their heir must be able to find them.
         if first is not None:
-            marks[displaced(own)] = first.means
+            marks[displaced(own)] = f"{first.means} {steps[-1][0].heir_fingerprint}"
     if found.by_operators:
         marks[recovered(found.owner)] = ""
     return marks

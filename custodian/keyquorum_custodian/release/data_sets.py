@@ -173,7 +173,7 @@ class DataSets:
             about = header.description
             # Anyone can make a header with its own keys and a known owner's name.
             self._control.require_owner(about.owner, about.owner_identity, revocations)
-            if about.layout != "job" and not self._control.leads_to(about.owner_identity, header.signer):
+            if about.layout != "job" and not self._control.may_seal(about.owner, about.owner_identity, header.signer):
                 # Anyone can sign a header in a team's name, and so give its members false data.
                 self._rights.require_sealer(header)
             # A restored custodian could open data whose epoch the others have destroyed.

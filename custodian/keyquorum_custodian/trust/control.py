@@ -15,8 +15,7 @@ from keyquorum_core.changes.transfers import (
     Step,
     Transfer,
     acceptance_topic,
-    displaced,
-    joined,
+    follow,
     recovered,
     require_accepted,
     retired,
@@ -24,6 +23,8 @@ from keyquorum_core.changes.transfers import (
     steps_from,
     transfer_topic,
     transferred,
+    walk_holders,
+    walk_inheritance,
 )
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -86,16 +87,25 @@ class Control:
 
     def earlier_by_chain(self, name: str) -> list[list[PublicIdentity]]:
         """The retired identities in each chain of this name, the latest first."""
-        return [self._retired_in(each) for each in self._chains_of(name)]
+        return [self._retired_in(each) for each in follow(walk_holders(name), self._changes.newest)]
 
     def _retired_in(self, chain: Sequence[str]) -> list[PublicIdentity]:
-        found = (self._changes.newest(transfer_topic(each)) for each in reversed(chain))
+        found = (self._changes.newest(transfer_topic(each)) for each in chain)
         return [Transfer.read(peek_bulletin(each.content)).identity for each in found if each is not None]
 
     def is_retired(self, identity: PublicIdentity) -> bool:
         return bool(self._steps_from(identity))
 
-    def leads_to(self, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
+    def may_seal(self, name: str, owner: PublicIdentity, signer: PublicIdentity) -> bool:
+        """Whether ``signer`` is ``owner``, or has inherited what that identity has sealed under this name."""
+        if signer == owner:
+            return True
+        # An heir that has lost the name could seal new data in the name of the identity before it.
+        if self.is_retired(signer) and not self.has_held(name, signer):  # check
+            return False
+        return self._leads_to(owner, signer)
+
+    def _leads_to(self, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
         """Whether ``identity`` is ``earlier``, or one of its heirs."""
         return identity == earlier or any(
             step.heir_fingerprint == identity.fingerprint for step, _ in self._steps_from(earlier)
@@ -103,10 +113,9 @@ class Control:
 
     def has_held(self, name: str, identity: PublicIdentity) -> bool:
         """Whether this identity had the name, or had inherited it, when it was retired."""
-        # A log that lacks the transfer still takes the notices of this identity, so a kept mark must not count.
-        own = steps_from(identity.fingerprint, self._changes.without_kept().newest)
-        holders = {each for chain in self._chains_of(name) for each in chain}
-        return bool(own) and (own[0][0].owner == name or identity.fingerprint in holders)
+        # A log that lacks the transfer still takes the notices of this identity, so a kept mark must only restrict.
+        views = self._changes.without_kept(), self._changes
+        return all(follow(walk_inheritance(name, identity.fingerprint), each.newest) for each in views)
 
     def awaits_file(self, name: str, identity: PublicIdentity) -> bool:
         """Whether this identity has inherited the name and keeps it, while the file here still has a retired one."""
@@ -115,7 +124,7 @@ class Control:
             return False
         self._require_decided(steps)
         known = self._owners.identity(name)
-        return known != identity and self.leads_to(known, identity)
+        return known != identity and self._leads_to(known, identity)
 
     def require_owner(self, name: str, identity: PublicIdentity, revocations: Revocations) -> None:
         """What this identity made under this name still has an owner: the identity itself, or its heir. Raises
@@ -241,21 +250,6 @@ class Control:
     def _steps_of(self, name: str) -> _Steps:
         first = self._changes.newest(transferred(name))
         return [] if first is None else steps_from(first.means, self._changes.newest)
-
-    def _chains_of(self, name: str) -> list[list[str]]:
-        """For each chain that leads to the name's heir, the identities that had the name when they were retired."""
-        chains, holders = dict[str, list[str]](), set[str]()
-        mark, displaced_at = self._changes.newest(transferred(name)), 0
-        while mark is not None and mark.means not in chains:  # marks from a lost log can form a circle
-            steps = steps_from(mark.means, self._changes.newest)
-            chain = chains[mark.means] = [mark.means, *(step.heir_fingerprint for step, _ in steps)]
-            for fingerprint, (_, retirement) in zip(chain, steps, strict=False):
-                # An heir that has lost the name could go on signing under it, and then hand itself to the new heir.
-                if not displaced_at or retirement.index < displaced_at:
-                    holders.add(fingerprint)
-            mark = self._changes.newest(displaced(mark.means))
-            displaced_at = 0 if mark is None else mark.index
-        return [[each for each in chain if each in holders] for chain in joined(list(chains.values()))]
 
     def _require_decided(self, steps: _Steps) -> None:
         for step, mark in steps:

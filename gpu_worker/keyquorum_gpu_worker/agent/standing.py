@@ -18,7 +18,7 @@ from keyquorum_core.changes.owners import ServiceValue, withdrawn
 from keyquorum_core.changes.standing import means_revoked, revoked
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import Step, displaced, joined, retired, transferred
+from keyquorum_core.changes.transfers import follow_stated, walk_inheritance
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
@@ -58,10 +58,9 @@ async def require_standing(link: Link, roster: Roster, manifest: Manifest, subje
     answer.require(lambda said: bool(said.owner_fingerprint), f"no present owner controls the name {manifest.owner}")
     if answer.is_stated(lambda said: said.owner_fingerprint == identity.fingerprint):
         return
-    steps = await custodians.steps_from(identity.fingerprint)
+    steps = await follow_stated(walk_inheritance(manifest.owner, identity.fingerprint), custodians.decided)
     # The earlier quorum could sign a service itself, in any owner's name.
-    had_name = await custodians.had_name(steps)
-    answer.require(lambda _: had_name, f"its signer is not {manifest.owner}")
+    answer.require(lambda _: bool(steps), f"its signer is not {manifest.owner}")
     # The name can have gone to an owner that has inherited nothing.
     answer.require(lambda said: said.owner_fingerprint == steps[-1].heir_fingerprint, "its signer's heir has left")
     # Someone who has left could sign a new service in the old format.
@@ -133,26 +132,7 @@ class _Custodians:
         answer.require(lambda said: said.owner == question.owner, "it answers about another owner")
         return answer
 
-    async def steps_from(self, fingerprint: str) -> list[Step]:
-        steps = list[Step]()
-        while means := await self._decided(retired(fingerprint)):
-            steps.append(Step.parse(means))
-            fingerprint = steps[-1].heir_fingerprint
-        return steps
-
-    async def had_name(self, steps: Sequence[Step]) -> bool:
-        """Whether the signer had the owner's name, or had inherited it, when the first of these steps retired it."""
-        if not steps:
-            return False
-        if steps[0].owner == self.manifest.owner:
-            return True
-        chains, first = list[list[str]](), await self._decided(transferred(self.manifest.owner))
-        while first:
-            chains.append([first, *(each.heir_fingerprint for each in await self.steps_from(first))])
-            first = await self._decided(displaced(first))
-        return any(self.manifest.owner_identity.fingerprint in each[1:] for each in joined(chains))
-
-    async def _decided(self, mark: Topic) -> str:
+    async def decided(self, mark: Topic) -> str:
         """What a quorum states as the mark's decided meaning. Empty without such a mark or quorum."""
         stating = dict[str, list[str]]()
         for name, said in (await self.ask([mark])).statements.items():

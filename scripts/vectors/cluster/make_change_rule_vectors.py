@@ -148,12 +148,16 @@ def _recovery(what: str, giver: str, heir: str, marks: dict[Topic, str]) -> list
 
 
 def recoveries() -> list[Row]:
-    carol, dave = (identity(each).public.fingerprint for each in ("carol", "dave"))
+    names = "carol", "dave", "erin", "frank", "grace"
+    carol, dave, erin, frank, grace = (identity(each).public.fingerprint for each in names)
     start = transfers.transferred("lab")
+    second = {start: dave, transfers.displaced(dave): f"{carol} {erin}"}
+    third = {start: grace, transfers.displaced(grace): f"{dave} {frank}"}
     return [
         *_recovery("a first chain", "carol", "erin", {start: carol}),
-        *_recovery("a second chain displaces it", "dave", "erin", {start: dave, transfers.displaced(dave): carol}),
+        *_recovery("a second chain displaces it", "dave", "erin", second),
         *_recovery("a further step displaces nothing", "erin", "frank", {}),
+        *_recovery("a third chain displaces two steps", "grace", "heidi", third),
     ]
 
 

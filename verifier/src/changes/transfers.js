@@ -61,9 +61,10 @@ export function endOfTransfer(state, digest) {
   const marks = [mark("waiting", digest, null, "over"), mark("retired", step.fingerprint, null, means)];
   marks.push(mark("heir", step.heir_fingerprint, null, step.heir));
   const first = state.get("transferred", step.owner)?.means;
-  if (!state.line(first).includes(step.fingerprint)) {
+  const line = state.line(first);
+  if (!line.includes(step.fingerprint)) {
     marks.push(mark("transferred", step.owner, null, step.fingerprint));
-    if (first) marks.push(mark("displaced", step.fingerprint, null, first));
+    if (first) marks.push(mark("displaced", step.fingerprint, null, `${first} ${line.at(-1)}`));
   }
   if (step.by_operators) marks.push(mark("recovered", step.owner));
   return marks;
