@@ -145,6 +145,8 @@ class TransferMethods:
         value = Transfer(owner, await self._giver(owner, old_identity, heir), to or "", heir, by_operators=True)
         if to is None and old_identity is None:
             await self._require_waiting(value)
+        if to is not None:
+            await _warn_of_lost_name(self._changes(), value)
         signers = [await self._session.unlocked("operator")]
         signers += [await self._session.other_operator(Path(each)) for each in operator_keys]
         return sign_bulletin(await self._change(value, _TO_SIGN), [each.identity for each in signers])
@@ -330,6 +332,20 @@ class TransferMethods:
         accepted = bool(statements.newest(acceptance_topic(digest)).digest)
         earliest = earliest if earliest < LAST_SECOND else 0
         return TransferRecord(*facts, state, earliest, accepted, digest if state == "waiting" else "")
+
+
+async def _warn_of_lost_name(changes: Changes, value: Transfer) -> None:
+    """Warn if the transfer takes the name from an heir that neither gives nor gets it."""
+    steps = await steps_of(changes, value.owner)
+    if not steps or value.identity.fingerprint in dict(steps):  # a retired giver is refused
+        return
+    last = steps[-1][1]
+    if last.heir_fingerprint not in (value.identity.fingerprint, value.heir_fingerprint):
+        _LOG.warning(
+            "warning: this takes the name %s from its heir %s (%s). What that heir has sealed or rewrapped under this"
+            " name will no longer open. To keep it, first complete a transfer of that heir",
+            *(value.owner, last.heir, last.heir_fingerprint[:16]),
+        )
 
 
 async def _require_not_retired(changes: Changes, identity: PublicIdentity) -> None:

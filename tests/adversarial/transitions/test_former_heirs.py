@@ -7,10 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from keyquorum.admin.transfers import _warn_of_lost_name
 from keyquorum.cluster.heirs import require_own
 from keyquorum.data.small.epochs import Epochs
 from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
@@ -134,3 +136,17 @@ def test_a_kept_mark_gives_a_former_heir_no_say(scene, left_out):
     assert not control.has_held("hospital", bob)
     assert bob not in control.earlier("hospital")
     assert scene.hospital.identity.public in control.earlier("hospital")
+
+
+def test_operators_are_warned_before_they_take_a_name_from_its_heir(scene, caplog):
+    carol, other = scene.admit("carol"), Identity.generate().public
+
+    def warns(heir):
+        caplog.clear()
+        order = Transfer("hospital", other, heir.name, heir.identity.public.fingerprint, by_operators=True)
+        asyncio.run(_warn_of_lost_name(session_of(scene, carol, scene.header).changes("owner"), order))
+        return "takes the name hospital from its heir bob" in caplog.text
+
+    assert not warns(carol)
+    scene.transfer()
+    assert (warns(carol), warns(scene.bob)) == (True, False)
