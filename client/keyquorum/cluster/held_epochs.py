@@ -103,12 +103,16 @@ class HeldEpochs:
     def epochs(self) -> dict[_Where, StatedEpoch]:
         """Every epoch that any custodian lists."""
         versions: dict[_Where, dict[_Facts, dict[str, int]]] = {}
+        terms, is_quorum, found = cache(_terms), cache(self._is_quorum), {}
         for name, digest in self.list_of.items():
             for where, (facts, retired_at) in self.lists[digest].epochs.items():
                 versions.setdefault(where, {}).setdefault(facts, {})[name] = retired_at
-        terms, is_quorum, found = cache(_terms), cache(self._is_quorum), {}
         for where, listed in versions.items():
-            facts, retired = max(listed.items(), key=lambda each: (is_quorum(tuple(each[1])), len(each[1])))
+            # With terms that cannot be read, liars could hide what the honest custodians list.
+            facts, retired = max(
+                listed.items(),
+                key=lambda each: (is_quorum(tuple(each[1])), terms(each[0][3]) is not None, len(each[1])),
+            )
             template = terms(facts[3])
             if template is None:
                 continue

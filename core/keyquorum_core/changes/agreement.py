@@ -213,8 +213,8 @@ class Statements:
     def _decided(self, missing: Mapping[str, str]) -> Confirmation:
         # A custodian that has not read it gets no new vouchers. A liar can only make this date later.
         by = max(each.time + each.max_decision_age for each in self.current.values())
-        # It can only make this one earlier.
-        as_of = min(each.decided_at for each in self.current.values())
+        # It can only make this one earlier, but not 0: that means no date, and so no warning.
+        as_of = max(1, min(each.decided_at for each in self.current.values()))
         return Confirmation(Outcome.DECIDED, missing, applied=True, everywhere_by=by, as_of=as_of)
 
     def _stated(self, holds: Callable[[Statement], bool]) -> bool:
@@ -231,7 +231,10 @@ def _is_replaced(statement: Statement, digest: str) -> bool:
 
 
 def _knows(statement: Statement, roster: str) -> bool:
-    return roster == statement.roster or roster in statement.held_back
+    if roster == statement.roster:
+        return True
+    # Other changes are held back too, and a liar could name one of them as its roster.
+    return roster == statement.ledger_roster and roster in statement.held_back
 
 
 def _require_fresh(found: Statement, roster: Roster, question: Question) -> None:

@@ -19,12 +19,14 @@ import pytest
 
 import keyquorum
 from keyquorum.cluster.report import Report
+from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
 from keyquorum_protos.v1.coordinator_pb2 import GetKeyRequest
 from tests.support.cluster import Running, eventually, sign_again
+from tests.support.lies.accomplice import ACCOMPLICE
 from tests.support.lies.liar import ENTER, Lie
 from tests.support.lies.scenes import SCENES
 from tests.support.lies.scenes.common import Changing, Harmless, Resolving
@@ -48,6 +50,10 @@ _REFUSALS = (KeyquorumError, CommandFailedError)
 _UNCLEAR = re.compile("INTERNAL|unexpected error|Traceback")
 _CLAIMS = ("is in force", "is decided,", "is in the ledger")
 IN_PARTS = ("service_update", "service_revoke", "grant_revoke", "data_remove", "secret oldest")
+OF_OPERATORS = (
+    *("revoke worker", "revoke list", "key rotate", "sign", "sign --all", "cluster plan", "cluster apply"),
+    *("collateral deliver", "key repair", "drill run", "rekey", "cluster apply --again", "cluster apply --wait"),
+)
 _numbers = count()
 
 
@@ -75,13 +81,13 @@ class Trial:
         self._scene, self._way, self._stage, self._twin, self._folder = scene, way, stage, twin, folder
         self.told = 0
 
-    def faults(self):
+    def faults(self, lies=Lie):
         """Each false success and each unexpected error, in words."""
         self._prepare()
         with self._stage.liar.recording() as rehearsal, self._me.connected():
             found = self._way(self._me)
         eventually(lambda: self._agrees(found), "an honest coordinator lets it succeed")
-        for rpc, lie in product(dict.fromkeys(each.rpc for each in rehearsal), Lie):
+        for rpc, lie in product(dict.fromkeys(each.rpc for each in rehearsal), lies):
             if fault := self._attempt(rpc, lie, rehearsal):
                 yield f"{rpc} {lie}: {fault}"
 
@@ -202,6 +208,36 @@ def test_a_report_is_true_of_each_part_also_while_a_custodian_is_absent(name, st
     trial = Trial(scene, scene.ways[name], stage, None, tmp_path)
     assert list(trial.faults_of_parts()) == []
     assert trial.told
+
+
+def _confirmed_version(me):
+    """Without a quorum, the command shows the coordinator's list, and says so."""
+    said = me.run("revoke list")
+    if said["outcome"] == "not known yet":
+        raise CommandFailedError("it claims no outcome")
+    return said["version"]
+
+
+def faults_with_an_accomplice(name, stages, folder, monkeypatch):
+    scene = SCENES[name]
+    stage = stages(scene.setting)
+    monkeypatch.setattr(stage.liar, "accomplice", stage.identity_of(ACCOMPLICE))
+    trial = Trial(scene, _confirmed_version if name == "revoke list" else scene.ways[name], stage, None, folder)
+    faults = list(trial.faults([Lie.REPLAY]))
+    assert trial.told
+    return faults
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("name", ["revoke", *OF_OPERATORS * SOAK])
+def test_a_reported_success_is_true_also_if_a_custodian_signs_the_lie(name, stages, tmp_path, monkeypatch):
+    assert faults_with_an_accomplice(name, stages, tmp_path, monkeypatch) == []
+
+
+def test_a_client_that_believes_one_custodian_is_found_out(stages, tmp_path, monkeypatch):
+    monkeypatch.setattr(Statements, "_stated", lambda self, holds: any(map(holds, self.current.values())))
+    faults = faults_with_an_accomplice("revoke", stages, tmp_path, monkeypatch)
+    assert f"{ENTER} {Lie.REPLAY}: reported a success" in faults
 
 
 def test_a_client_that_reports_only_its_first_part_is_found_out(stage, tmp_path, monkeypatch):

@@ -21,6 +21,26 @@ LIES = {
 }
 
 
+async def with_a_new_rule(scene, monkeypatch, **claims):  # noqa: F811
+    """The status, and what ``cluster apply --wait`` awaits, if the coordinator claims this of the epoch."""
+    await next_roster(scene, rule={"at_least": 3})
+    reporter, roster, inbox = scene.running.server.status_reporter, scene.committee.roster, Mock()
+    told = await reporter.status()
+    for name, value in claims.items():
+        setattr(told.epochs[0], name, value)
+
+    async def false_status(_known=""):
+        return told
+
+    monkeypatch.setattr(reporter, "status", false_status)
+    async with connect(scene) as client:
+        status = dataclasses.replace(await client.status(), roster_pinned=True)  # the scene signs its roster twice
+    inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
+    monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: status)
+    monkeypatch.setattr(Completion, "_advance", lambda _, step, *__: str(step))
+    return status, Completion(inbox, []).keys()
+
+
 @pytest.mark.parametrize("lie", LIES)
 async def test_an_invented_epoch_does_not_make_a_key_look_ready(scene, monkeypatch, lie):  # noqa: F811
     """With the new rule, ``key-1`` needs a renewal, and the honest custodians alone are no quorum."""
@@ -34,20 +54,23 @@ async def test_an_invented_epoch_does_not_make_a_key_look_ready(scene, monkeypat
         return listed
 
     monkeypatch.setattr(description, "_epoch_list", epoch_list)
-    await next_roster(scene, rule={"at_least": 3})
-    reporter, roster, inbox = scene.running.server.status_reporter, scene.committee.roster, Mock()
-    told = await reporter.status()
-    told.epochs[0].epoch = 2
-
-    async def false_status(_known=""):
-        return told
-
-    monkeypatch.setattr(reporter, "status", false_status)
-    async with connect(scene) as client:
-        status = dataclasses.replace(await client.status(), roster_pinned=True)  # the scene signs its roster twice
-    inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
-    monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: status)
-    monkeypatch.setattr(Completion, "_advance", lambda _, step, *__: str(step))
-    awaited = Completion(inbox, []).keys()
+    status, awaited = await with_a_new_rule(scene, monkeypatch, epoch=2)
     believed = [key for key in status.keys if key.canary or (key.survival and key.survival.quorum)]
     assert (status.healthy, "key-1" in awaited, believed) == (False, True, [])
+
+
+async def test_unreadable_terms_do_not_hide_the_epoch_that_an_honest_custodian_lists(scene, monkeypatch):  # noqa: F811
+    """The liar is first in the roster, and only one other custodian holds the key, as after a change of custodians."""
+    honest_list, (liar, _, newcomer) = description._epoch_list, (each.id for each in scene.committee.roster.custodians)
+
+    def epoch_list(node):
+        listed = honest_list(node)
+        if node.config.id == liar:
+            listed.terms[0] = b"unreadable"
+        if node.config.id == newcomer:
+            del listed.epochs[:]
+        return listed
+
+    monkeypatch.setattr(description, "_epoch_list", epoch_list)
+    status, awaited = await with_a_new_rule(scene, monkeypatch, state="retired")
+    assert ([key.state for key in status.keys], status.healthy, awaited[:15]) == (["active"], False, "renew key key-1")

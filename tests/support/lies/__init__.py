@@ -1,6 +1,7 @@
 """A lying coordinator for every call.
 
 - ``liar``: stands in front of a real coordinator and its board, and lies at one RPC
+- ``accomplice``: a custodian that signs false statements for the liar
 - ``stage``: a cluster behind the liar, its people, and what its custodians have on their disks
 - ``scenes``: each method and command, and what must be true if it reports success
 """

@@ -23,6 +23,8 @@ from grpc_status import rpc_status
 
 import keyquorum
 import keyquorum_protos.v1
+from keyquorum_core.changes.statement import Statement
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_local.layout import Layout
 from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest, StateRequest, StateResponse
@@ -33,6 +35,7 @@ from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import peer_of
 from keyquorum_runtime.tls.connections import dns_name, server_credentials, server_options
 from keyquorum_runtime.tls.tls_files import TlsFiles
+from tests.support.lies.accomplice import forge
 
 ENTER, _STATE = (f"/keyquorum.v1.Changes/{each}" for each in ("Enter", "State"))
 _BOARD, _DERIVE = "/keyquorum.v1.Board/", "/keyquorum.v1.Keys/Derive"
@@ -79,6 +82,8 @@ class Liar(grpc.GenericRpcHandler):
         self._edits: dict[str, Callable[[Message], object]] = {}
         self._absent = self._silent = ""
         self._most, self._end = 0, 0.0
+        self.accomplice: Identity | None = None
+        """With the identity of a custodian, :meth:`lying` also has it sign false statements."""
         self.calls: list[str] = []
         """The RPCs that were called in the last :meth:`recording` block, also without success."""
         self.changes: list[bytes] = []
@@ -189,6 +194,18 @@ class Liar(grpc.GenericRpcHandler):
         same = [each for each in recorded if each.request == first]
         if self.told >= self._most or time.monotonic() > self._end:
             _fail(context, RefusedError(Reason.ROLE, "the liar has had enough"))
+        if self.accomplice is not None and rpc in (ENTER, _STATE):
+            self.told += rpc == target
+            if rpc == target == ENTER:
+                question = EnterChangeRequest.FromString(first).question
+                rpc, sent = _STATE, [StateRequest(question=question).SerializeToString()]
+            earlier = [StateResponse.FromString(each.answers[0]) for each in tape if each.rpc in (ENTER, _STATE)]
+            for answer in map(StateResponse.FromString, self._pass_on(rpc, sent, context)):
+                # A command that cannot read would never come to its change.
+                if target == _STATE or any(Statement.peek(each).asked for each in answer.statements.values()):
+                    forge(answer, earlier, self.accomplice)
+                yield answer.SerializeToString()
+            return
         if rpc != target:
             replays = lie is Lie.OLDER and same
             yield from same[0].answers if replays else self._pass_on(rpc, sent, context)

@@ -33,9 +33,10 @@ from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum_coordinator.board.store import Board, create_board
 from keyquorum_coordinator.config import load_config
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.config import load_config as custodian_config
+from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_local.cluster import Cluster, Process
@@ -107,6 +108,13 @@ class Stage:
         self.liar.disconnect()
         eventually(self._serves, "every custodian serves", 120)
 
+    def identity_of(self, custodian: str) -> Identity:
+        """The custodian's signing key, from a copy of its keystore."""
+        with self._copy(custodian) as file:
+            store = Keystore.open(file, self.layout.passphrase(custodian).read_text())
+            with closing(store):
+                return store.identity()
+
     def _serves(self) -> bool:
         with suppress(KeyquorumError), Running(self.layout, self.cluster).connect() as client:
             return not unready(client.status(patient=False), client.profile.roster)
@@ -118,6 +126,11 @@ class Stage:
         return next((each for each in answers if answers.count(each) >= 2), [])
 
     def select(self, custodian: str, query: str, values: tuple[object, ...]) -> list[tuple[Any, ...]]:
+        with self._copy(custodian) as file, closing(sqlite3.connect(file)) as database:
+            return database.execute(query, values).fetchall()
+
+    @contextmanager
+    def _copy(self, custodian: str) -> Iterator[Path]:
         """A running custodian locks its keystore. A copy is whole if no file changed while it was made."""
         files = [self.layout.custodian(custodian) / name for name in ("keystore.db", "keystore.db-wal")]
         with tempfile.TemporaryDirectory() as folder:
@@ -125,8 +138,7 @@ class Stage:
                 copies = [Path(shutil.copy(each, folder)) for each in files]
                 if all(copy.read_bytes() == each.read_bytes() for copy, each in zip(copies, files, strict=True)):
                     break
-            with closing(sqlite3.connect(copies[0])) as database:
-                return database.execute(query, values).fetchall()
+            yield copies[0]
 
     def newest(self, topic: Topic) -> bytes:
         """The envelope of the topic's newest change. Empty if there is none."""

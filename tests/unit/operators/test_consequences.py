@@ -171,3 +171,11 @@ def test_a_plan_starts_from_the_members_in_the_ledger_and_not_from_an_old_board(
     in_a_year = view.base(MEMBERS).expires_at - 86400
     (members,) = (each for each in plan(file, view, quinn.request, in_a_year) if each.kind == MEMBERS)
     assert [name for name in read_members(members.body) if name.startswith("owner ")] == ["owner alice"]
+
+
+def test_a_replaced_custodian_also_gets_a_key_from_before_the_operators_first_roster(planner):
+    (key,) = planner.held.keys
+    planner.held = replace(planner.held, keys=(replace(key, record=replace(key.record, roster_digest="0" * 64)),))
+    assert planner.steps(days_later=340) == []
+    replaced = planner.custodians("ch-1", "de-1", is_1="new-is-1")
+    assert planner.steps(custodians=replaced) == [("replace", "is-1"), ("rotate", "")]

@@ -65,6 +65,7 @@ def key_steps(
 ) -> list[KeyStep]:
     """What the keys need under ``roster``, in order. ``holds`` has the epochs of the custodians that serve now."""
     known = {each.digest: each.roster for each in view.register.chain}
+    earliest = view.register.chain[0].roster  # an epoch can be older than this operator's chain
     present, quorum, steps = _identities(roster), roster.quorum_of(), []
     # A custodian's statement says nothing about its successor.
     in_force = _identities(view.register.chain[-1].roster)
@@ -72,7 +73,7 @@ def key_steps(
     for key in sorted(keys, key=lambda each: (each.key_id, each.epoch)):
         if key.record is None or key.canary:
             continue
-        rule, made = key.record.quorum, _identities(known.get(key.record.roster_digest, roster))
+        rule, made = key.record.quorum, _identities(known.get(key.record.roster_digest, earliest))
         others = [name for name in rule.ids if name in present and present[name] != made.get(name)]
         lacking = [name for name in others if (key.key_id, key.epoch) not in holds.get(name, ())]
         held = rule.is_qualified(name for name in rule.ids if name in present and name not in lacking)
@@ -102,7 +103,8 @@ class Completion:
 
     def documents(self) -> str:
         """Raises ``APPROVAL`` or ``ROLLBACK`` if a document can no longer come into force."""
-        return self._unsigned() or self._not_in_use()
+        view = self._inbox.view()  # only one, because the board could drop a document between two
+        return self._unsigned(view) or self._not_in_use(view)
 
     def keys(self) -> str:
         """Orders the next ceremony of each key. Raises a key's error when the other keys are done."""
@@ -124,8 +126,7 @@ class Completion:
 
     # -- documents -----------------------------------------------------------------------------------------------------
 
-    def _unsigned(self) -> str:
-        view = self._inbox.view()
+    def _unsigned(self, view: OperatorView) -> str:
         items, names = {each.digest: each for each in view.items()}, dict[str, None]()
         for document in self._documents:
             item = items.get(document.digest)
@@ -142,11 +143,10 @@ class Completion:
         who = f"{missing} of " * (missing < len(names)) + ", ".join(names)
         return f"the other operators must run `keyquorum sign`: {who}" if missing else ""
 
-    def _not_in_use(self) -> str:
-        view = self._inbox.view()
+    def _not_in_use(self, view: OperatorView) -> str:
         newest = view.register.chain[-1]
         documents = {each.digest: each for each in (newest, *self._documents)}
-        outcomes = self._inbox.outcomes(documents)
+        outcomes = self._inbox.outcomes(documents, view=view)
         undecided = [documents[digest] for digest, each in outcomes.items() if not Needs.DECISION.is_met_by(each)]
         for each in undecided:
             if each.kind != ROSTER and not Needs.LEDGER.is_met_by(outcomes[each.digest]) and view.is_stale(each):

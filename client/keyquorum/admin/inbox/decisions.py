@@ -190,12 +190,15 @@ class Inbox:
         with self._lock:
             return self._propose(self.view(), document)
 
-    def outcomes(self, digests: Iterable[str], seconds: float = 0) -> dict[str, Confirmation]:
+    def outcomes(
+        self, digests: Iterable[str], seconds: float = 0, view: OperatorView | None = None
+    ) -> dict[str, Confirmation]:
         """What the custodians state about the complete changes and rosters among these documents, by digest.
 
-        Waits up to ``seconds`` for a decision. It is empty if the roster has no cluster id.
+        Waits up to ``seconds`` for a decision. It is empty if the roster has no cluster id. Give the ``view`` that
+        the digests are from: the next one lacks a document if the board then shows a later version.
         """
-        view = self.view()
+        view = view or self.view()
         found = (view.documents[each] for each in digests if each in view.documents)
         in_ledger = (each for each in found if (each.roster if each.kind == ROSTER else each).cluster_id)
         changes = [each for each in in_ledger if not view.item(each).missing]

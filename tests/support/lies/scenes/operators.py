@@ -117,8 +117,11 @@ def _policy_file(me: Person) -> None:
 
 def _policy_in_force(me: Person) -> str:
     items = me.run("sign --all")["items"]
-    (item,) = (each for each in items if each["title"].startswith(CUSTODIANS_POLICY) and each["state"] == "complete")
-    _claimed([item])
+    # An old board's version is listed beside the ledger's.
+    claimed = [each for each in items if each["title"].startswith(CUSTODIANS_POLICY) and each.get("outcome") in _CLAIMS]
+    if not claimed:
+        raise CommandFailedError("it claims no outcome")
+    (item,) = claimed
     return item["digest"]
 
 

@@ -1,0 +1,70 @@
+"""One custodian signs false statements. That neither stops a client, nor takes a warning from it."""
+
+import asyncio
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from keyquorum.cluster.changes import Reading
+from keyquorum.cluster.report import Needs, Report
+from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.topics import Topic
+from keyquorum_custodian.server.calls.statements import state
+from tests.adversarial.coordinator.test_nothing_to_change import coordinator, revoke_and_lift  # noqa: F401
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene  # noqa: F401
+
+POLICY, SECOND = "1" * 64, "2" * 64
+"""The digests of a document, and of the next roster."""
+
+
+def stated(committee, question, edits):
+    """The statements of the custodians in ``edits``, each with these members changed."""
+    envelopes = {}
+    for name, members in edits.items():
+        node = committee.nodes[name]
+        envelopes[name] = replace(state(node, question), **members).sign(node.keystore.identity())
+    return Statements(committee.roster, question, envelopes, {})
+
+
+async def test_a_liar_cannot_stop_clients_while_a_document_waits_for_an_admin(scene, monkeypatch):  # noqa: F811
+    """It calls that document its roster. The coordinator is honest."""
+    liar, *honest = scene.committee.nodes.values()
+    for each in honest:
+        each.changes.held_back.append(lambda: [POLICY])
+    sign, corrupt = Statement.sign, liar.keystore.identity().public
+
+    def signed(statement, signer):
+        return sign(replace(statement, roster=POLICY) if signer.public == corrupt else statement, signer)
+
+    monkeypatch.setattr(Statement, "sign", signed)
+    async with connect(scene) as client:
+        await client.key_rotate("key-1")
+        (await client.data_key("key-1", **ABOUT)).close()
+        assert (await client.status()).quorum_reachable
+
+
+def test_a_client_follows_only_rosters_whatever_else_waits(coordinator):  # noqa: F811
+    def followed(*edits):
+        by_name = dict(zip(coordinator.names, edits, strict=False))
+        return stated(coordinator.committee, Question("0" * 32), by_name).other_roster()
+
+    lies = {"roster": POLICY, "ledger_roster": POLICY}
+    waits = {"ledger_roster": SECOND, "held_back": (POLICY, SECOND)}
+    uses = {"ledger_roster": SECOND, "held_back": (POLICY,), "roster": SECOND}
+    assert followed(lies, waits, waits) == ""
+    assert followed(lies, waits, uses) == SECOND
+    assert followed(lies, uses, uses) == SECOND
+
+
+@pytest.mark.parametrize("lie", [{"time": 0}, {"max_decision_age": 2**40}])
+def test_a_liar_cannot_remove_the_warning_of_a_later_change(coordinator, caplog, lie):  # noqa: F811
+    digest, topic = name_of(revoke_and_lift(coordinator)).digest, Topic("revocations")
+    liar, behind = coordinator.names
+    question = Question("0" * 32, (topic.tag,), (digest,))
+    statements = stated(coordinator.committee, question, {liar: {"decided_at": 0, **lie}, behind: {}})
+    with Report(Needs.DECISION, "") as report:
+        asyncio.run(report.unchanged(Mock(ask=AsyncMock(return_value=Reading(statements, {}))), topic, digest, "it"))
+    assert "This does not cover a change that was decided after" in caplog.text
