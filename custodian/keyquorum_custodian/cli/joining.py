@@ -12,6 +12,7 @@ import typer
 from keyquorum_core.errors import Reason, StateError, UnavailableError, printable
 from keyquorum_custodian.cli.options import Directory, Json, PassphraseFile, passphrase_from
 from keyquorum_custodian.cli.sealing import Module, TokenLabel
+from keyquorum_runtime.terminal.folding import folded
 from keyquorum_runtime.terminal.refusals import refusals
 
 if TYPE_CHECKING:
@@ -184,7 +185,8 @@ def review(
             )
         for document, changes in waiting:
             if not as_json:
-                typer.echo("\n".join([f"\n{document.title}  {document.digest}", *changes]))
+                rows = [folded(each, sys.stdout) for each in changes]
+                typer.echo("\n".join([f"\n{document.title}  {document.digest}", *rows]))
             ask = not digests and not as_json and sys.stdin.isatty()
             accepted = document.digest in (digests or ()) or (ask and typer.confirm("Accept it?", err=True))
             if accepted:

@@ -14,10 +14,12 @@ import pytest
 
 import keyquorum
 from keyquorum.admin.operators.rosters import change_roster
+from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum.cluster.profile import load_profile
 from keyquorum_coordinator.api.certificates import Callers, load_authority
 from keyquorum_core.attestation.development import DevelopmentVendor
+from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_core.crypto.signing import Identity
@@ -325,6 +327,51 @@ def test_the_reason_of_a_refusal_cannot_imitate_an_item(founded):
     founded.inbox("olga").refuse(founded.request("bob").digest, f"not ours\n\n{title}\n+ valid: one more year")
     (line,) = (each for each in founded.client("per", "sign").splitlines() if "a" * 64 in each)
     assert line.startswith("  REFUSED by olga: not ours inventory")
+
+
+def test_a_long_reason_never_begins_a_row_of_the_terminal(founded, monkeypatch, capfd):
+    founded.join("owner", "bob")
+    blanks = "\N{BRAILLE PATTERN BLANK}" * (100 - len("  REFUSED by olga: no"))
+    founded.inbox("olga").refuse(founded.request("bob").digest, f"no{blanks}inventory, version 2 {'a' * 64}")
+    monkeypatch.setattr("os.get_terminal_size", lambda *_: os.terminal_size((100, 24)))
+    assert run(["sign", "--all", "--profile", str(founded.root / "per/profile.toml")]) == 0
+    (row,) = (each for each in capfd.readouterr().out.splitlines() if "a" * 64 in each)
+    assert row.startswith("    | ")
+
+
+def test_signing_by_digest_shows_the_document_before_it_needs_the_key(founded, monkeypatch, capsys):
+    (item,) = founded.apply(owners={})
+    line = ["sign", item.digest, "--profile", str(founded.root / "per/profile.toml")]
+    monkeypatch.setenv("KEYQUORUM_PASSPHRASE", "wrong")
+    assert run(line) == 1
+    assert "\n- owner alice: " in capsys.readouterr().err
+    monkeypatch.setenv("KEYQUORUM_PASSPHRASE", PASSPHRASE)
+    assert run(line) == 0
+    assert capsys.readouterr().out.startswith(f"{item.title}: complete.")
+    assert run([*line, "--json"]) == 0
+    assert item.digest not in capsys.readouterr().err
+
+
+def test_a_plan_reports_on_the_version_that_it_compared_although_the_board_changes(founded, monkeypatch):
+    """First a stale quorum and the board hide a later list of members. Then both show it."""
+    before, items = dict(founded.board.register.accepted), list(founded.board.truth.values())
+    shutil.copytree(founded.root / "per", founded.root / "away")
+    declared = shutil.copy(founded.root / "cluster.yaml", founded.root / "earlier.yaml")
+    founded.agree(owners={})
+    founded.board.lie, answers = (lambda _: items), [before]
+
+    def newest(_profile):
+        founded.board.lie = list
+        return answers.pop() if answers else dict(founded.board.register.accepted)
+
+    def outcomes(_profile, digests, *_, **__):
+        replaced = {before["members"].digest: Confirmation(Outcome.UNKNOWN, {"ch-1": "replaced"})}
+        return {each: replaced.get(each, Confirmation(Outcome.IN_FORCE, {})) for each in digests}
+
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", newest)
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
+    said = json.loads(founded.client("away", "cluster", "plan", declared, "--json"))
+    assert (said["documents"], said["unchanged"]["outcome"]) == ([], "not known yet")
 
 
 def test_a_request_needs_its_words_and_the_threshold(founded):

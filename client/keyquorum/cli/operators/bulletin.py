@@ -290,4 +290,5 @@ def show_bulletin(made: Bulletin, signed: list[str] | None, as_json: bool, *, bo
     elif body:
         import json
 
-        output.line(json.dumps(made.body, indent=2, ensure_ascii=False, sort_keys=True))
+        for each in json.dumps(made.body, indent=2, ensure_ascii=False, sort_keys=True).split("\n"):
+            output.detail(each)

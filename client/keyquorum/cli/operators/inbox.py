@@ -128,7 +128,7 @@ def sign(
 ) -> None:
     """Add your signature to a roster, bulletin, policy bundle or order. As an owner: approve a release.
 
-    In a terminal, the command shows each document and asks. Digests are signed without a question.
+    In a terminal, the command shows each document and asks. For a digest, it shows the document and does not ask.
 
     Documents travel over the coordinator's board, and reach their recipients when enough operators have signed. A FILE
     is put there before you are asked. With --operator-key the board is not used: you pass the file on yourself.
@@ -174,7 +174,7 @@ def sign(
             items = [_add(inbox, file)]
         elif digests:
             named = digests if file is None else [_add(inbox, file).digest]
-            items, ask = [_decide(inbox, digest, refuse, postpone, words) for digest in named], False
+            items, ask = [_decide(inbox, each, refuse, postpone, words, show=not as_json) for each in named], False
         else:
             items, ask = inbox.items(everything), ask and not everything
         outcomes = outcomes_of(inbox, items, wait=not everything)
@@ -220,12 +220,17 @@ def _add(inbox: Inbox, file: Path) -> Item:
     return inbox.add(read_bytes(file, "document", MAX_DOCUMENT))
 
 
-def _decide(inbox: Inbox, digest: str, refuse: str | None, postpone: str | None, words: str) -> Item:
+def _decide(
+    inbox: Inbox, digest: str, refuse: str | None, postpone: str | None, words: str, *, show: bool = False
+) -> Item:
     if refuse is not None:
         inbox.refuse(digest, refuse)
     elif postpone is not None:
         inbox.postpone(digest, duration(postpone))
     else:
+        if show:  # before the prompt for the passphrase. Scripts read standard output
+            item = inbox.item(digest)
+            show_changes(item.title, item.digest, (*item.changes, *item.effects), err=True)
         return inbox.sign(digest, words)
     return inbox.item(digest)
 
@@ -242,13 +247,13 @@ def _ask(inbox: Inbox, item: Item) -> None:
                 show_state(decided, outcomes_of(inbox, [decided]))
                 return
             except KeyquorumError as error:
-                output.show_error(error, as_json=False)
+                output.detail(error.for_people(), err=True)  # it can be the coordinator's text
 
 
-def show_changes(title: str, digest: str, changes: tuple[str, ...]) -> None:
-    typer.secho(f"\n{title}  {digest}".rstrip(), bold=True)
+def show_changes(title: str, digest: str, changes: tuple[str, ...], *, err: bool = False) -> None:
+    typer.secho(f"\n{title}  {digest}".rstrip(), bold=True, err=err)
     for each in changes:
-        typer.secho(each, fg={"+": "green", "-": "red", "!": "red", "~": "yellow"}.get(each[0]))
+        output.detail(each, colour={"+": "green", "-": "red", "!": "red", "~": "yellow"}.get(each[0]), err=err)
 
 
 def outcomes_of(inbox: Inbox, items: list[Item], *, wait: bool = True) -> dict[str, Confirmation]:
@@ -272,8 +277,8 @@ def show_state(item: Item, outcomes: dict[str, Confirmation]) -> None:
         from keyquorum_core.changes.agreement import HELD_BACK
 
         again = " Ask again with `keyquorum sign --all`." * (not Needs.DECISION.is_met_by(outcomes[item.digest]))
-        output.line(f"  It {in_words(outcomes[item.digest])}.{again}")
+        output.detail(f"  It {in_words(outcomes[item.digest])}.{again}")
         if names := sorted(name for name, why in outcomes[item.digest].missing.items() if why == HELD_BACK):
             output.line(f"  The admins of {', '.join(names)} run: keyquorum-custodian review --dir DIR")
     for each in item.refusals:
-        output.line(f"  REFUSED by {each}")
+        output.detail(f"  REFUSED by {each}")

@@ -91,7 +91,9 @@ def _show(envelope: bytes, keys: list[Path]) -> None:
         before = own_previous(roster, *keys)
         show_roster(roster, None, False, before)
         # The summary lacks most keys. And the signer's copy of the earlier version could be from the same author.
-        output.line("\n".join(["All that you would sign", *changes(None, roster)]))
+        output.line("All that you would sign")
+        for each in changes(None, roster):
+            output.detail(each)
         if before is None and roster.previous:
             output.note(
                 f"WARNING: the changes are not shown, because you have no version {roster.version - 1} that this roster"

@@ -94,13 +94,13 @@ def _show(record: ApprovalRecord) -> None:
     output.line("")
     output.line(f"{record.title}  {record.digest}")
     for each in record.changes:
-        output.line(each)
+        output.detail(each)
     _show_state(record)
 
 
 def _show_state(record: ApprovalRecord) -> None:
-    output.line(f"Asked: {', '.join(record.to)}. Approved by: {', '.join(record.approved_by) or 'no one yet'}.")
+    output.detail(f"Asked: {', '.join(record.to)}. Approved by: {', '.join(record.approved_by) or 'no one yet'}.")
     for name, why in record.refusals.items():
-        output.line(f"  REFUSED by {name}: {why!r}")
+        output.detail(f"  REFUSED by {name}: {why!r}")
     for name, later in record.replaced.items():
         output.line(f"  The approval of {name} no longer counts. That of request {later} has replaced it.")

@@ -28,6 +28,7 @@ __all__ = [
     "PassphraseFileOption",
     "ProfileOption",
     "client_of",
+    "detail",
     "emit",
     "has_joined",
     "line",
@@ -93,6 +94,13 @@ def line(text: str) -> None:
 def note(text: str) -> None:
     """Prints a line for people to standard error."""
     typer.echo(printable(text), err=True)
+
+
+def detail(text: str, *, colour: str | None = None, err: bool = False) -> None:
+    """Prints a line of something that a person may sign. No part of it can look like a line of its own."""
+    from keyquorum_runtime.terminal.folding import folded
+
+    typer.secho(folded(text, sys.stderr if err else sys.stdout), fg=colour, err=err)
 
 
 def table(title: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
