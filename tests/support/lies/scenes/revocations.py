@@ -33,9 +33,13 @@ def _subject(me: Person) -> None:
 
 
 def _signed_revocation(me: Person) -> None:
+    """Without ``--offline``, the command would also send the list."""
+    _revoke(me)
     _subject(me)
-    me.facts.document = me.path()
-    me.run("revoke worker {worker} --reason test --unknown --out {document}")
+    me.facts.last, me.facts.document = me.path(), me.path()
+    me.facts.last.write_bytes(_revocations(me))
+    me.run("revoke worker {worker} --reason test --unknown --offline --from {last} --out {document}")
+    assert not _is_revoked(me)
 
 
 def _is_revoked(me: Person) -> bool:
