@@ -10,6 +10,7 @@ import hashlib
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
 import grpc.aio
@@ -17,8 +18,7 @@ import grpc.aio
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.contents import Contents, follows
-from keyquorum_coordinator.ledger.outbox import request_id
-from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
+from keyquorum_coordinator.ledger.restoring.lost_log import change_id, enter_lost_changes
 from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_void_rosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
@@ -28,6 +28,7 @@ from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest, SignedStatement
@@ -84,11 +85,22 @@ class Changes:
             await self.contents.keep(content)
         now, known = int(self._clock()), stored and len(content) <= _SMALL  # it was read a moment ago
         leaf = leaf_of(content, now) if known else await asyncio.to_thread(leaf_of, content, now)
+        earlier = 0
+        while not await self._append_as(leaf, change_id(leaf.content_sha256, earlier)):
+            earlier += 1
+
+    async def _append_as(self, leaf: Change, name: bytes) -> bool:
+        """Returns whether the ledger now has this leaf under this request id, with any time."""
         try:
-            await self._sequencer.append(leaf.to_bytes(), request_id(leaf.TYPE, leaf.content_sha256))
+            await self._sequencer.append(leaf.to_bytes(), name)
         except StateError as error:
-            if error.reason is not Reason.EXISTS:  # otherwise the ledger has it, with another time
+            if error.reason is not Reason.EXISTS:
                 raise
+            found = await self._sequencer.find(name)
+            present = None if found is None else Change.recognise(found[1])
+            # Under another topic, a liar could make a change void for good. No one can sign a handover again.
+            return present is not None and replace(present, time=leaf.time) == leaf
+        return True
 
     async def _append_after_rosters(self, content: bytes, *, stored: bool = False) -> None:
         self.require_deciding()

@@ -14,6 +14,7 @@ import grpc.aio
 from sqlalchemy import and_, func, or_, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
@@ -33,13 +34,12 @@ from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Contents", "follows"]
 
-_CHANGE: Final = f'"type":"{Change.TYPE}"'.encode()
 _AT_ONCE: Final = 16 << 20
 """After this many bytes of contents, the rest waits for the next message."""
 _MOST: Final = 128
 """Contents in one message. A custodian answers nothing else while it verifies them."""
 _DAILY: Final = 256 << 20
-"""Bytes of changes for each owner and kind, and of offers for each custodian. Custodians never delete them."""
+"""Bytes of changes for each owner and kind, and of offers and reports for each custodian. They are never deleted."""
 _LEAST: Final = 4096
 """What the smallest offer counts as. A signature is larger."""
 _MALFORMED: Final = ""
@@ -63,7 +63,13 @@ class Contents:
         self._recent: Cache[str, bytes] = Cache(8)
         """The last contents that came to be stored. The next checkpoints and copies for the custodians need them."""
         self._offered: dict[str, tuple[int, int]] = {}
-        """For each custodian: a day, and the bytes that it has offered on that day."""
+        """For each custodian: a day, and the bytes that it has offered or reported on that day."""
+        self._repeats: dict[str, int] = {}
+        """For each custodian: the repeated leaves in its report that have counted for its quota."""
+        self._previous: dict[str, str] = {}
+        """For the digest of each stored roster: that of the one before it."""
+        self._follows: dict[str, bool] = {}
+        """For the SHA-256 of a roster's copy: whether it is the valid successor of the roster that it names."""
 
     async def keep(self, content: bytes, *, limited: bool = True) -> None:
         """Only a ``limited`` change counts for its owner's quota. Raises :class:`MalformedError`, ``QUOTA`` and
@@ -94,23 +100,36 @@ class Contents:
         """Store a change that a custodian offers. Raises as :meth:`keep`, and as :func:`open_successor`."""
         if await self.stored(hashlib.sha256(content).hexdigest()) is not None:
             return
-        today = int(self._clock()) // 86400
-        day, used = self._offered.get(custodian, (today, 0))
-        used = (used if day == today else 0) + max(len(content), _LEAST)
-        # One lying custodian could fill the disks of all others.
-        if used > _DAILY:
-            raise RefusedError(Reason.QUOTA, f"{custodian} has offered too many changes today")
         if (await self._database.call(name_of, content)).topic == ROSTER:
-            await self._require_follows(content)
-        self._offered[custodian] = today, used
+            await self._require_follows(content, custodian)
+        self._charge(custodian, len(content))
         # It could also name any owner, and so use up that owner's quota for withdrawals.
         await self.keep(content, limited=False)
 
-    async def _require_follows(self, envelope: bytes) -> None:
+    def count_repeats(self, custodian: str, total: int) -> None:
+        """Count the leaves of a report that repeat a content, once for all attempts. Raises ``QUOTA``."""
+        while (counted := self._repeats.get(custodian, 0)) < total:
+            self._charge(custodian, _LEAST)
+            self._repeats[custodian] = counted + 1
+
+    def _charge(self, custodian: str, size: int) -> None:
+        today = int(self._clock()) // 86400
+        day, used = self._offered.get(custodian, (today, 0))
+        used = (used if day == today else 0) + max(size, _LEAST)
+        # One lying custodian could fill the disks of all others.
+        if used > _DAILY:
+            raise RefusedError(
+                Reason.QUOTA,
+                f"{custodian} has offered or reported too many changes today",
+                expected=f"at most {_DAILY} bytes a day",
+            )
+        self._offered[custodian] = today, used
+
+    async def _require_follows(self, envelope: bytes, custodian: str) -> None:
         roster = await self._database.call(peek_roster, envelope)
         if roster.digest == self._fanout.roster.cluster_id:
             return
-        before = await self.find(roster.previous)
+        before = await self.find(roster.previous, named_by=custodian)
         # Each content enters only once, so a roster that comes too early would stay void.
         if before is None:
             raise RefusedError(Reason.ROSTER, "the ledger lacks the roster before the offered one")
@@ -133,20 +152,46 @@ class Contents:
         return await self._database.read(read)
 
     async def rosters(self, after: int) -> dict[str, bytes]:
-        """The stored rosters after this version, by digest. Of several copies, the largest with valid signatures."""
-        query = select(ChangeRow.digest).where(ChangeRow.kind == ROSTER.kind).distinct()
+        """The stored rosters after this version that lead to the coordinator's own or follow it, by digest.
+
+        A lying custodian can report any others for a new log."""
         found = {}
-        for digest in await self._database.read(lambda session: list(session.scalars(query))):
-            roster = await self.roster(digest)
-            if roster is None or roster.version <= after:
-                continue
+        roster: Roster | None = self._fanout.roster
+        while roster is not None and roster.version > after:
             before = await self.roster(roster.previous)
-            async for envelope in self.copies_of_roster(digest):
-                # A lying custodian can report a larger copy with false signatures for a new log.
-                if before is None or await self._database.call(follows, envelope, before):
-                    found[digest] = envelope
-                    break
+            if (envelope := await self._copy_to_serve(roster.digest, before)) is not None:
+                found[roster.digest] = envelope
+            roster = before
+        # Custodians install a roster before the coordinator does.
+        reached = [self._fanout.roster]
+        while reached:
+            before = reached.pop()
+            for digest in await self._claiming_to_follow(before):
+                if (envelope := await self._copy_to_serve(digest, before)) is not None:
+                    reached.append(await self._database.call(peek_roster, envelope))
+                    if reached[-1].version > after:
+                        found[digest] = envelope
         return found
+
+    async def _claiming_to_follow(self, before: Roster) -> list[str]:
+        query = select(ChangeRow.digest).where(ChangeRow.kind == ROSTER.kind).distinct()
+        for digest in await self._database.read(lambda session: list(session.scalars(query))):
+            if digest not in self._previous and (roster := await self.roster(digest)) is not None:
+                self._previous[digest] = roster.previous
+        return [digest for digest, previous in self._previous.items() if previous == before.digest]
+
+    async def _copy_to_serve(self, digest: str, before: Roster | None) -> bytes | None:
+        """The smallest copy with valid signatures, because a liar can pad one. Without ``before``, the largest copy."""
+        smallest = None
+        for sha256 in await self._copies(digest):
+            if before is None:
+                return await self._content(sha256)
+            # Each call would verify all false copies again.
+            if sha256 not in self._follows:
+                self._follows[sha256] = await self._database.call(follows, await self._content(sha256), before)
+            if self._follows[sha256]:
+                smallest = sha256
+        return None if smallest is None else await self._content(smallest)
 
     async def roster(self, digest: str) -> Roster | None:
         """The stored roster with this digest. Its signatures are NOT VERIFIED."""
@@ -159,25 +204,40 @@ class Contents:
 
         They are loaded one at a time, because a lying custodian can add many. With a limit on their number, it could
         push out the true one."""
+        for sha256 in await self._copies(digest):
+            yield await self._content(sha256)
+
+    async def _copies(self, digest: str) -> list[str]:
         same = ChangeRow.digest == digest, ChangeRow.kind == ROSTER.kind
         query = select(ChangeRow.content_sha256).where(*same).order_by(ChangeRow.size.desc())
-        for sha256 in await self._database.read(lambda session: list(session.scalars(query))):
-            if (row := await self.stored(sha256, of_leaf=True)) is not None:
-                yield row.content
+        return await self._database.read(lambda session: list(session.scalars(query)))
 
-    async def find(self, digest: str, *, of_leaf: bool = False) -> ChangeRow | None:
-        """As :meth:`stored`, but asks the custodians for a change that the database lacks."""
+    async def _content(self, sha256: str) -> bytes:
+        return await self._database.read(lambda session: session.get_one(ChangeRow, sha256).content)
+
+    async def find(self, digest: str, *, of_leaf: bool = False, named_by: str = "") -> ChangeRow | None:
+        """As :meth:`stored`, but asks the custodians for a change that the database lacks.
+
+        If the digest is only the word of the custodian ``named_by``, that counts for its quota. Raises ``QUOTA``."""
         if (row := await self.stored(digest, of_leaf=of_leaf)) is not None:
             return row
-        request = pb.ReadRequest(content=digest, changes=of_leaf)
         for link in (link for link in self._fanout.links.values() if link.connected):
-            with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):
-                answer = await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
-                row = await self._database.call(_any_row if of_leaf else _row, answer.content, 0)
-                if digest == row.content_sha256 or (digest == row.digest and not of_leaf):
+            if (row := await self._fetch(digest, link, of_leaf=of_leaf)) is not None:
+                if named_by:
+                    self._charge(named_by, row.size)
+                with contextlib.suppress(KeyquorumError):
                     await self._database.write(self._storing(row, limited=False))
                     return row
         _log.error("ledger.content_missing", digest=digest)
+        return None
+
+    async def _fetch(self, digest: str, link: Link, *, of_leaf: bool) -> ChangeRow | None:
+        request = pb.ReadRequest(content=digest, changes=of_leaf)
+        with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):
+            answer = await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
+            row = await self._database.call(_any_row if of_leaf else _row, answer.content, 0)
+            if digest == row.content_sha256 or (digest == row.digest and not of_leaf):
+                return row
         return None
 
     async def of(self, leaves: Iterable[bytes], *, fetch: bool = True) -> list[bytes]:
@@ -185,9 +245,9 @@ class Contents:
         found: list[bytes] = []
         size = 0
         for leaf in leaves:
-            if _CHANGE not in leaf:
+            if (change := Change.recognise(leaf)) is None:
                 continue
-            digest = Change.parse(leaf).content_sha256
+            digest = change.content_sha256
             content = self._recent.get(digest)
             if (
                 content is None

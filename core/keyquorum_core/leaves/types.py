@@ -31,7 +31,7 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import CUSTODIAN_ID
 from keyquorum_core.encoding.strict_json import Fields, loads
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.release import protocol
@@ -109,6 +109,17 @@ class LedgerLeaf:
         if leaf.to_bytes() != data:
             raise MalformedError(Reason.LEAF, f"a {what} is not canonical", expected="RFC 8785 JSON")
         return leaf
+
+    @classmethod
+    def recognise(cls, data: bytes) -> Self | None:
+        """As :meth:`parse`, but None for any other bytes. Use this to search a log: a hostile coordinator can have a
+        malformed leaf decided, and it means nothing."""
+        if f'"type":"{cls.TYPE}"'.encode() not in data:  # avoids parsing every other leaf
+            return None
+        try:
+            return cls.parse(data)
+        except KeyquorumError:
+            return None
 
 
 def _bad(what: str, message: str, expected: str, actual: object) -> MalformedError:

@@ -10,11 +10,11 @@ from __future__ import annotations
 import hashlib
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from keyquorum_core.changes.rules import MAX_CONTENT
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import Change, Continuation, LedgerLeaf, Run
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.leaves.types import Change, Continuation, Run
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.merkle import HASH_SIZE
 from keyquorum_core.ledger.segments import Segment
@@ -30,7 +30,6 @@ _RUN: Final = f'"type":"{Run.TYPE}"'.encode()
 _CHANGE: Final = f'"type":"{Change.TYPE}"'.encode()
 _RECENT: Final = 64
 _RECENT_BYTES: Final = 1 << 17
-_Leaf = TypeVar("_Leaf", bound=LedgerLeaf)
 
 
 class Transitions(Protocol):
@@ -213,15 +212,15 @@ class Reader:
     def _apply(self, first: int, leaves: Sequence[bytes], content_of: Callable[[str], bytes | None]) -> int:
         """Returns the number of leaves that could be read."""
         # The rosters in the ledger do not show a continuation from before the upgrade.
-        if not first and leaves and _parse(Continuation, leaves[0]) is not None:
+        if not first and leaves and Continuation.recognise(leaves[0]) is not None:
             self._since = self._since or self._opened_at
             self._keystore.change("UPDATE ledger_reading SET since = ? WHERE log = ?", self._since, self._log)
         if not first and self.transitions is not None:
             self.transitions.begins_with(leaves[0])
         for index, leaf in enumerate(leaves, first):
-            if _RUN in leaf and (run := _parse(Run, leaf)) is not None:
+            if _RUN in leaf and (run := Run.recognise(leaf)) is not None:
                 self.runs.count(index, run)
-            elif _CHANGE in leaf and (change := _parse(Change, leaf)) is not None:
+            elif _CHANGE in leaf and (change := Change.recognise(leaf)) is not None:
                 content = content_of(change.content_sha256)
                 # Without the content or the cluster's id, this custodian could judge otherwise than the others.
                 if content is None or not self.changes.cluster_id:
@@ -234,14 +233,6 @@ class Reader:
         for listener in self.changes.listeners:
             listener()
         self._told = True
-
-
-def _parse(kind: type[_Leaf], leaf: bytes) -> _Leaf | None:
-    """A malformed leaf means nothing to any custodian."""
-    try:
-        return kind.parse(leaf)
-    except KeyquorumError:
-        return None
 
 
 def _split(hashes: object) -> list[bytes]:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import tracemalloc
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -20,7 +21,7 @@ from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE
+from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1 import ledger_copies_pb2 as copies
 from keyquorum_runtime.rpc.changes import question_message
@@ -100,6 +101,17 @@ def test_a_custodians_offers_have_a_quota(scene):
     assert len(scene.leaves) == 2
 
 
+async def test_the_predecessors_of_offered_rosters_count_for_the_quota(scene):
+    fillers = [scene.withdrawal().ljust(QUOTA // 3) for _ in range(6)]
+    for each in fillers:
+        scene.Read = AsyncMock(return_value=copies.ReadResponse(content=each))
+        invented = replace(scene.roster, version=9, previous=name_of(each).digest)
+        scene.offers = [sign_roster(invented, [scene.committee.operator.identity])]
+        await scene.changes.take_offers()
+    kept = [each for each in fillers if await scene.contents.stored(name_of(each).digest)]
+    assert (len(kept), scene.leaves) == (3, [])
+
+
 def test_clients_never_get_an_offered_roster_with_false_signatures(scene, monkeypatch):
     monkeypatch.setattr(stored, "_DAILY", 100 * QUOTA)
     real = scene.committee.roster_envelope
@@ -122,6 +134,27 @@ async def test_clients_never_get_a_reported_roster_with_false_signatures(scene):
     await report_false_copies(scene, 2)
     found = await scene.contents.rosters(scene.roster.version - 1)
     assert found == {scene.roster.digest: scene.committee.roster_envelope}
+
+
+@pytest.mark.parametrize("coordinator_is_behind", [False, True])
+async def test_clients_get_neither_invented_rosters_nor_padded_copies(scene, coordinator_is_behind):
+    committee, real = scene.committee, {scene.roster.digest: scene.committee.roster_envelope}
+    for _ in range(2):
+        new_roster(committee, oldest_release=RELEASE)
+        real[committee.roster.digest] = committee.roster_envelope
+    if not coordinator_is_behind:
+        scene.fanout.roster = committee.roster
+    # The second of each pair follows the first with valid signatures, as it would with the liar's own operators.
+    invented = []
+    for previous in ("ab" * 32, committee.roster.digest):
+        root = replace(committee.roster, version=committee.roster.version + 1, previous=previous)
+        after = replace(root, version=root.version + 1, previous=root.digest)
+        unsigned = {**json.loads(sign_roster(root, [committee.operator.identity])), "signatures": []}
+        invented += [json.dumps(unsigned).encode(), sign_roster(after, [committee.operator.identity])]
+    for each in (scene.first, *invented, *(each.ljust(2 * len(each)) for each in real.values()), *real.values()):
+        await scene.contents.keep(each, limited=False)
+    assert await scene.contents.rosters(scene.roster.version - 1) == real
+    assert list(await scene.contents.rosters(committee.roster.version - 1)) == [committee.roster.digest]
 
 
 async def test_false_copies_of_a_roster_neither_fill_the_memory_nor_push_out_the_true_one(scene):

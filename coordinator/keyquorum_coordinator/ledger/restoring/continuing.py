@@ -42,8 +42,6 @@ __all__ = ["Continued", "continue_log"]
 _MEMBERS: Final = ("log_key", "ledger_database", "ledger_checkpoint", "ledger_tiles")
 _BATCH: Final = 1024
 _FIRST: Final = b"continuation"
-_SUBMITTED: Final = f'"type":"{JobSubmitted.TYPE}"'.encode()
-_CHANGE: Final = f'"type":"{Change.TYPE}"'.encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,8 +202,10 @@ def _submissions(config: CoordinatorConfig, jobs: Database) -> Iterator[list[tup
     known = jobs.run_read(lambda session: set(session.scalars(select(JobRow.job_id))))
     batch = []
     for leaf in _old_leaves(config):
-        if _SUBMITTED in leaf and (job_id := JobSubmitted.parse(leaf).job_id) in known:
-            batch.append((request_id(JobSubmitted.TYPE, job_id), leaf))
+        if (submitted := JobSubmitted.recognise(leaf)) is not None and submitted.job_id in known:
+            batch.append((request_id(JobSubmitted.TYPE, submitted.job_id), leaf))
+            # A hostile coordinator can have entered a second one, which the new log would refuse.
+            known.remove(submitted.job_id)
         if len(batch) >= _BATCH:
             yield batch
             batch = []
@@ -231,8 +231,10 @@ def _changes(config: CoordinatorConfig, jobs: Database) -> list[tuple[bytes, byt
     """The old change leaves, up to the first whose content is lost. The coordinator gets the rest when it starts."""
     stored = jobs.run_read(lambda session: set(session.scalars(select(ChangeRow.content_sha256))))
     found = []
-    for leaf in (each for each in _old_leaves(config) if _CHANGE in each):
-        if Change.parse(leaf).content_sha256 not in stored:
+    for leaf in _old_leaves(config):
+        if (change := Change.recognise(leaf)) is None:
+            continue
+        if change.content_sha256 not in stored:
             break
         found.append(leaf)
     return list(with_request_ids(found))

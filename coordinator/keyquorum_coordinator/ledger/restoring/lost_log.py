@@ -6,7 +6,7 @@ Nothing here needs to be trusted. Each custodian compares the new log with its o
 from __future__ import annotations
 
 import contextlib
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import Final, NamedTuple
@@ -18,7 +18,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.types import Change, Continuation
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
@@ -27,8 +27,8 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["Report", "change_id", "enter_lost_changes", "in_order", "with_request_ids"]
 
 _ANSWER_SECONDS: Final = 10.0
-_MOST: Final = 1 << 21
-"""Leaves from one custodian. A lying one could send them for ever."""
+_PAGE: Final = 2048
+"""The leaves that are taken from one answer. An honest custodian sends no more."""
 _CONTINUATION: Final = f'"type":"{Continuation.TYPE}"'.encode()
 
 _log = logger()
@@ -44,7 +44,7 @@ class Report(NamedTuple):
 async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Contents, now: int) -> None:
     """Call this before the roster is entered, because the old changes must come first. It may be repeated.
 
-    Raises ``UNAVAILABLE`` until a quorum has answered, and as :meth:`Sequencer.append`."""
+    Raises ``UNAVAILABLE`` until a quorum has answered, ``QUOTA``, ``STORAGE``, and as :meth:`Sequencer.append`."""
     if not sequencer.latest.checkpoint.size:
         return
     (first,) = await sequencer.leaves(0, 1)
@@ -53,14 +53,9 @@ async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Con
     roster = await contents.stored(fanout.roster.digest)
     if roster is not None and await sequencer.find(change_id(roster.content_sha256)) is not None:
         return
-    reports = {}
     with contextlib.suppress(TimeoutError):
         await fanout.ready(_ANSWER_SECONDS)
-    for link in fanout.links.values():
-        try:
-            reports[link.id] = await _report_of(link, contents)
-        except (grpc.aio.AioRpcError, KeyquorumError):
-            _log.warning("ledger.no_old_changes", custodian=link.id)
+    reports = await _reports(fanout, contents)
     if not fanout.quorum.is_qualified(reports):
         raise UnavailableError(Reason.UNAVAILABLE, "too few custodians have sent the old ledger's changes")
     for name, leaf in in_order(_without_needless_future(reports, fanout, now)).items():
@@ -71,21 +66,75 @@ async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Con
                 raise
 
 
-async def _report_of(link: Link, contents: Contents) -> Report:
-    """Also stores the contents that the database lacks."""
-    leaves, decided = list[bytes](), 0
-    while len(leaves) < _MOST:
-        request = pb.ReadRequest(first=len(leaves), changes=True)
-        answer = await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
-        if not answer.leaves:
-            break
-        for change in map(Change.parse, answer.leaves):
-            # One lying custodian could stop all reading at a missing content.
-            if await contents.find(change.content_sha256, of_leaf=True) is None:
-                raise RefusedError(Reason.LEAF, f"{link.id} reports a change that cannot be in the ledger")
-        leaves += answer.leaves
-        decided = answer.decided
-    return Report(leaves, decided)
+async def _reports(fanout: Fanout, contents: Contents) -> dict[str, Report]:
+    """Also stores the contents that the database lacks. All reports advance together, so that each page can be
+    compared with the others' before anything is stored."""
+    reports = {}
+    reading = {name: _Reading(link, contents) for name, link in fanout.links.items()}
+    while reading:
+        pages = {name: await each.next_page() for name, each in reading.items()}
+        holders = defaultdict[tuple[int, bytes], set[str]](set)
+        for name, page in pages.items():
+            for placed in page or ():
+                holders[placed].add(name)
+        # An honest custodian has these on its disk too.
+        shared = {placed for placed, names in holders.items() if fanout.quorum.is_qualified(names)}
+        for name, page in pages.items():
+            if page is None or not await reading[name].take(page, shared):
+                _log.warning("ledger.no_old_changes", custodian=name)
+                del reading[name]
+            elif not page:
+                reports[name] = reading.pop(name).report
+    return {name: reports[name] for name in fanout.links if name in reports}
+
+
+class _Reading:
+    """A custodian's report, while it arrives.
+
+    Leaves that no quorum shares count for this custodian's quota. A report over the quota is neither cut nor left out,
+    because it could be the only one with a decided change. The next attempt goes on from what is stored."""
+
+    def __init__(self, link: Link, contents: Contents) -> None:
+        self._link = link
+        self._contents = contents
+        self._leaves: list[bytes] = []
+        self._decided = 0
+        self._seen: set[str] = set()
+        self._repeats = 0
+
+    @property
+    def report(self) -> Report:
+        return Report(self._leaves, self._decided)
+
+    async def next_page(self) -> list[tuple[int, bytes]] | None:
+        """The next leaves, with their places. None if the custodian does not answer."""
+        request = pb.ReadRequest(first=len(self._leaves), changes=True)
+        try:
+            answer = await self._link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
+        except (grpc.aio.AioRpcError, KeyquorumError):
+            return None
+        if answer.leaves:
+            self._decided = answer.decided
+        return list(enumerate(answer.leaves[:_PAGE], request.first))
+
+    async def take(self, page: list[tuple[int, bytes]], shared: set[tuple[int, bytes]]) -> bool:
+        """False if a leaf cannot be in the ledger. Raises ``QUOTA`` and ``STORAGE``."""
+        for place, leaf in page:
+            change, limited = Change.recognise(leaf), (place, leaf) not in shared
+            if change is None:
+                return False
+            is_new = change.content_sha256 not in self._seen
+            # A liar could name one stored content for ever.
+            if limited and not is_new:
+                self._repeats += 1
+                self._contents.count_repeats(self._link.id, self._repeats)
+            named_by = self._link.id if limited else ""
+            # It could stop all reading at a missing content.
+            if is_new and await self._contents.find(change.content_sha256, of_leaf=True, named_by=named_by) is None:
+                return False
+            self._seen.add(change.content_sha256)
+            self._leaves.append(leaf)
+        return True
 
 
 def _without_needless_future(reports: Mapping[str, Report], fanout: Fanout, now: int) -> list[Report]:

@@ -1,0 +1,59 @@
+"""Promise: an honest coordinator returns to service, whatever leaves a hostile one has had decided."""
+
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_coordinator.ledger.outbox import request_id
+from keyquorum_coordinator.ledger.restoring.lost_log import change_id
+from keyquorum_core.changes.handover import sign_handover
+from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.leaves.types import JobSubmitted
+from tests.adversarial.ceremonies.test_spared_epochs import settled
+from tests.adversarial.ledger.test_continuations import GRANT, withdrawal
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene
+from tests.adversarial.transitions.test_decided_changes_stay import admins_approve_everything, go_on
+from tests.support.client_world import job_folder
+
+__all__ = ["admins_approve_everything", "older", "scene"]
+
+
+async def append_malformed(scene, leaf_type):
+    await scene.running.server.sequencer.append(f'{{"type":"{leaf_type}"}}'.encode(), leaf_type.encode())
+
+
+async def test_custodians_get_the_leaves_after_a_malformed_one(scene):
+    await append_malformed(scene, "change")
+    assert await settled(scene, withdrawal(scene.committee, ends=(GRANT,)))
+
+
+@pytest.mark.parametrize(("leaf_type", "from_custodians"), [("change", False), ("job.submitted", True)])
+async def test_a_log_with_a_malformed_leaf_can_be_continued(scene, leaf_type, from_custodians):
+    await append_malformed(scene, leaf_type)
+    await go_on(scene, from_custodians=from_custodians)
+    assert await settled(scene, withdrawal(scene.committee, ends=(GRANT,)))
+
+
+async def test_a_change_that_was_entered_under_another_topic_is_entered_again_once(scene):
+    """No one can sign a handover again, because the old key is gone."""
+    server, now = scene.running.server, int(scene.committee.clock())
+    handover = sign_handover(Identity.generate(), Identity.generate().public, scene.committee.roster, now)
+    leaf = leaf_of(handover, now)
+    await server.changes.contents.keep(handover)
+    for count, false in enumerate((replace(leaf, topic_sha256="0" * 64), replace(leaf, kind="roster"))):
+        await server.sequencer.append(false.to_bytes(), change_id(leaf.content_sha256, count))
+    assert await settled(scene, handover)
+    await server.changes.append(handover)
+    assert await server.sequencer.find(change_id(leaf.content_sha256, 3)) is None
+
+
+async def test_a_log_with_two_submissions_of_one_job_can_be_continued(scene, tmp_path):
+    async with connect(scene) as client:
+        job = await client.submit(job_folder(tmp_path / "job"), key="key-1", **ABOUT)
+    server, name = scene.running.server, request_id(JobSubmitted.TYPE, job.id)
+    await server.outbox.settle(name)
+    _, first = await server.sequencer.find(name)
+    await server.sequencer.append(replace(JobSubmitted.parse(first), time=1).to_bytes(), b"second")
+    await go_on(scene, from_custodians=True)
+    assert (await scene.running.server.sequencer.find(name))[1] == first

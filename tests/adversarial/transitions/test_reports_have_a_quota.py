@@ -1,0 +1,74 @@
+"""A liar's report for a new log cannot fill the coordinator's disk, and no true change is lost to the quota."""
+
+import hashlib
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+from sqlalchemy import func, select
+
+from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
+from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_core.errors import RefusedError
+from keyquorum_core.leaves.types import Change
+from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
+from tests.adversarial.ledger.test_lying_offers import QUOTA, scene
+from tests.support.scenes.transitions import DAY, Clock
+
+__all__ = ["scene"]
+
+LARGE = [bytes([number]) * (QUOTA // 10) for number in range(15)]
+TINY = [bytes([number]) for number in range(40)]
+REPEATED = [b"?"] * 40
+each_flood = pytest.mark.parametrize("flood", [LARGE, TINY, REPEATED], ids=["large", "tiny", "repeated"])
+
+
+def leaves_of(contents):
+    digests = (hashlib.sha256(each).hexdigest() for each in contents)
+    return [Change(kind="any", topic_sha256="0" * 64, content_sha256=each, time=1).to_bytes() for each in digests]
+
+
+async def read(contents, request, **_):
+    by_digest = {hashlib.sha256(each).hexdigest(): each for each in contents}
+    page = leaves_of(contents)[request.first :][:7]
+    return ReadResponse(content=by_digest.get(request.content, b""), leaves=page, decided=len(contents))
+
+
+async def enter(scene, *reports):
+    """The three custodians report these contents."""
+    scene.fanout.ready = AsyncMock()
+    scene.fanout.links = {
+        name: SimpleNamespace(id=name, connected=True, ledger_copies=SimpleNamespace(Read=partial(read, contents)))
+        for name, contents in zip(scene.committee.ids, reports, strict=True)
+    }
+    sequencer = AsyncMock(append=scene.append, **{"leaves.return_value": [b'"type":"continuation"']})
+    await enter_lost_changes(sequencer, scene.fanout, scene.contents, scene.clock())
+
+
+@each_flood
+async def test_what_a_quorum_reports_has_no_quota(scene, flood):
+    await enter(scene, flood, [], flood)
+    assert scene.leaves == leaves_of(flood)
+
+
+@each_flood
+async def test_one_custodians_report_waits_for_its_quota_and_loses_nothing(scene, flood):
+    scene.contents = Contents(scene.database, scene.fanout, clock := Clock())
+    for _attempt in range(3):
+        with pytest.raises(RefusedError, match="ch-1 has offered or reported too many changes"):
+            await enter(scene, flood, [], [])
+    assert scene.database.run_read(lambda session: session.scalar(select(func.sum(ChangeRow.size)))) <= QUOTA
+    assert scene.leaves == []
+    clock.now += DAY
+    await enter(scene, flood, [], [])
+    assert scene.leaves == leaves_of(flood)
+
+
+async def test_a_restart_gives_a_new_quota(scene):
+    with pytest.raises(RefusedError):
+        await enter(scene, LARGE, [], [])
+    scene.contents = Contents(scene.database, scene.fanout, scene.clock)
+    await enter(scene, LARGE, [], [])
+    assert scene.leaves == leaves_of(LARGE)
