@@ -298,9 +298,14 @@ def cancel(
     output.emit(found.as_dict()) if as_json else typer.echo(f"{found.id} {found.state}")
 
 
-def delete(job: JobArgument, profile: output.ProfileOption = None, as_json: output.JsonOption = False) -> None:
+def delete(
+    job: JobArgument,
+    profile: output.ProfileOption = None,
+    as_json: output.JsonOption = False,
+    passphrase_file: output.PassphraseFileOption = None,
+) -> None:
     """Delete a finished job with its files, result and log. The ledger keeps its leaves."""
-    with output.client_of(profile, None) as client:
+    with output.client_of(profile, passphrase_file) as client:
         deleted = client.delete(job)
     text = f"{job} deleted" if deleted else f"there is no job {job}"
     output.emit({"job_id": job, "deleted": deleted}) if as_json else output.line(text)
