@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from typing import Final
@@ -72,8 +72,11 @@ class Listed:
 class StatedEpoch:
     """An epoch as most custodians list it. ``verified``: those are a quorum, and agree whether it is retired."""
 
-    record: KeyRecord
+    record: KeyRecord | None
+    """None if its terms were not read, or cannot be."""
     verified: bool
+    retired_at: int
+    """0 if it is active."""
 
 
 class HeldEpochs:
@@ -100,26 +103,26 @@ class HeldEpochs:
             else:
                 self._described[name], self.list_of[name] = described, digest
 
-    def epochs(self) -> dict[_Where, StatedEpoch]:
-        """Every epoch that any custodian lists."""
+    def epochs(self, wanted: Container[_Where] = ()) -> dict[_Where, StatedEpoch]:
+        """Every epoch that any custodian lists. Its terms are read only if a quorum lists it, or it is ``wanted``."""
         versions: dict[_Where, dict[_Facts, dict[str, int]]] = {}
         terms, is_quorum, found = cache(_terms), cache(self._is_quorum), {}
         for name, digest in self.list_of.items():
             for where, (facts, retired_at) in self.lists[digest].epochs.items():
                 versions.setdefault(where, {}).setdefault(facts, {})[name] = retired_at
         for where, listed in versions.items():
-            # With terms that cannot be read, liars could hide what the honest custodians list.
-            facts, retired = max(
-                listed.items(),
-                key=lambda each: (is_quorum(tuple(each[1])), terms(each[0][3]) is not None, len(each[1])),
-            )
-            template = terms(facts[3])
-            if template is None:
-                continue
+            facts, retired = max(listed.items(), key=lambda each: (is_quorum(tuple(each[1])), len(each[1])))
             active = tuple(name for name, at in retired.items() if not at)
             ended = tuple(name for name, at in retired.items() if at)
             # An epoch counts as active unless that is disproved: a key in trouble must not look unimportant.
             is_retired = is_quorum(ended) or all(all(each.values()) for each in listed.values())
+            # The earliest, so that liars cannot hide an erasure that is due.
+            retired_at = min(retired[name] for name in ended) if is_retired else 0
+            # A liar could list thousands of quorum rules, and each can take a second to compute.
+            template = terms(facts[3]) if is_quorum(tuple(retired)) or where in wanted else None
+            if template is None:
+                found[where] = StatedEpoch(None, verified=False, retired_at=retired_at)
+                continue
             record = replace(
                 template,
                 key_id=where[0],
@@ -128,10 +131,9 @@ class HeldEpochs:
                 ceremony_id=facts[1],
                 created_at=facts[2],
                 state="retired" if is_retired else "active",
-                # The earliest, so that liars cannot hide an erasure that is due.
-                retired_at=min(retired[name] for name in ended) if is_retired else 0,
+                retired_at=retired_at,
             )
-            found[where] = StatedEpoch(record, is_quorum(ended if is_retired else active))
+            found[where] = StatedEpoch(record, is_quorum(ended if is_retired else active), retired_at)
         return found
 
     def with_hidden(self, listed: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
@@ -141,7 +143,7 @@ class HeldEpochs:
         """
         newest = {each.key_id: each for each in listed}
         for (key_id, epoch), each in sorted(self.epochs().items()):
-            if each.verified and (key_id not in newest or newest[key_id].epoch < epoch):
+            if each.record and each.verified and (key_id not in newest or newest[key_id].epoch < epoch):
                 newest[key_id] = each.record
         # The coordinator could show an earlier epoch as the newest, so that the whole key looks destroyed.
         shown = {key_id: each.epoch for key_id, each in newest.items()}
@@ -169,7 +171,7 @@ class HeldEpochs:
         found = {each.epoch: each for each in listed}
         newest = max(found)
         for (name, epoch), each in self.epochs().items():
-            if name == key_id and each.verified and epoch < newest:
+            if name == key_id and each.record and each.verified and epoch < newest:
                 found.setdefault(epoch, each.record)
         end = newest if _has_active(listed) else MAX_INTEGER
         held = {

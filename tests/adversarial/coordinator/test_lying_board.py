@@ -374,6 +374,33 @@ def test_a_plan_reports_on_the_version_that_it_compared_although_the_board_chang
     assert (said["documents"], said["unchanged"]["outcome"]) == ([], "not known yet")
 
 
+def test_a_complete_document_gets_its_outcome_although_the_board_changes(founded, monkeypatch):
+    """``sign``, ``cluster apply`` and the console first get the item, and then ask what became of it."""
+    unknown = Confirmation(Outcome.UNKNOWN, {"ch-1": "replaced"})
+    inbox = founded.inbox("per")
+    (item,) = (each for each in inbox.items(True) if each.kind == "members")
+    founded.agree(owners={})
+    monkeypatch.setattr(
+        "keyquorum.admin.inbox.decisions.outcomes", lambda _, of, *__, **___: dict.fromkeys(of, unknown)
+    )
+    assert inbox.outcomes([item.digest]) == {item.digest: unknown}
+
+
+def test_a_plan_reports_on_a_document_whose_signatures_the_coordinator_removes(founded, monkeypatch):
+    """Custodians state only the digest of its payload. The board hides it, and the file does not describe it."""
+    accepted = founded.board.register.accepted
+    stripped = Document.peek(sign_bulletin(replace(accepted["members"].content, kind="issuers", body={}), ()))
+
+    def outcomes(_profile, digests, *_, **__):
+        replaced = {stripped.digest: Confirmation(Outcome.UNKNOWN, {"ch-1": "replaced"})}
+        return {each: replaced.get(each, Confirmation(Outcome.IN_FORCE, {})) for each in digests}
+
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: {**accepted, "issuers": stripped})
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
+    said = json.loads(founded.client("per", "cluster", "plan", founded.root / "cluster.yaml", "--json"))
+    assert (said["documents"], said["unchanged"]["outcome"]) == ([], "not known yet")
+
+
 def test_a_request_needs_its_words_and_the_threshold(founded):
     founded.join("owner", "bob")
     bob, olga = founded.request("bob"), founded.inbox("olga")

@@ -227,7 +227,7 @@ def test_a_stale_quorum_cannot_say_that_a_subject_is_revoked_already(coordinator
 def test_a_plan_says_if_only_a_stale_quorum_shows_what_does_not_differ(coordinator, capsys, planned):
     stale, ahead = {"revocations": Document.peek(revoke_and_lift(coordinator))}, coordinator.committee.ids[0]
 
-    def outcomes(digests, view):
+    def outcomes(digests):
         statements = ask(coordinator.committee, [Topic("revocations")], digests, coordinator.names)
         return {each: statements.confirmation_as_newest(each) for each in digests}
 

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from keyquorum.admin.inbox.completion import Completion
+from keyquorum.cluster import held_epochs
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_custodian.server.calls import description
 from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene  # noqa: F401
@@ -74,3 +75,26 @@ async def test_unreadable_terms_do_not_hide_the_epoch_that_an_honest_custodian_l
     monkeypatch.setattr(description, "_epoch_list", epoch_list)
     status, awaited = await with_a_new_rule(scene, monkeypatch, state="retired")
     assert ([key.state for key in status.keys], status.healthy, awaited[:15]) == (["active"], False, "renew key key-1")
+
+
+async def test_a_client_does_not_compute_the_rules_that_a_liar_invents(scene, monkeypatch):  # noqa: F811
+    """Each rule can cost a second and megabytes, and a list has room for thousands. The coordinator is honest."""
+    honest_list, load = description._epoch_list, Mock(wraps=held_epochs.load_quorum_document)
+
+    def epoch_list(node):
+        listed = honest_list(node)
+        for number in range(1, 9) if node.config.id == LIAR else ():
+            members = [{"id": f"c{number}-{each}", "jurisdiction": "CH"} for each in range(16)]
+            terms = json.loads(listed.terms[0]) | {"custodians": members, "quorum": {"at_least": 9}}
+            listed.terms.append(json.dumps(terms).encode())
+            listed.epochs.add(key_id="key-1", epoch=number, terms=number)
+        return listed
+
+    monkeypatch.setattr(description, "_epoch_list", epoch_list)
+    monkeypatch.setattr(held_epochs, "load_quorum_document", load)
+    await next_roster(scene)
+    async with connect(scene) as client:
+        status = await client.status()
+        assert [each.epoch for each in (*status.keys, *await client.keys())] == [1, 1]
+    assert any("only some custodians list it" in each.text for each in status.findings)
+    assert {len(call.args[0]["custodians"]) for call in load.call_args_list} == {3}

@@ -591,22 +591,23 @@ def hide_epoch(monkeypatch, epoch):
     monkeypatch.setattr("keyquorum.cluster.keys.fetch_epochs", shorter)
 
 
-async def test_keys_are_not_called_ready_because_the_coordinator_hides_them(scene, monkeypatch):
-    """``cluster apply --wait`` ends with "Every key is ready for new work" when nothing is awaited."""
-    roster, inbox = scene.committee.roster, Mock()
+async def awaited_keys(scene, status):
+    """What ``cluster apply --wait`` awaits after this status."""
+    roster, inbox = scene.committee.roster, Mock(profile=scene.committee.folder / "profile.toml")
     inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
+    with patch("keyquorum.admin.inbox.completion.status_now", AsyncMock(return_value=status)):
+        return await asyncio.to_thread(Completion(inbox, []).keys)
 
-    def awaited(status):
-        monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: status)
-        return Completion(inbox, []).keys()
 
+async def test_keys_are_not_called_ready_because_the_coordinator_hides_them(scene):
+    """``cluster apply --wait`` ends with "Every key is ready for new work" when nothing is awaited."""
     async with connect(scene) as client:
         honest = dataclasses.replace(await client.status(), roster_pinned=True)  # the scene signs its roster twice
-    assert awaited(honest) == ""
+    assert await awaited_keys(scene, honest) == ""
     # After the roster has grown, a key's custodians are no quorum of it. The coordinator can then leave the key out.
-    assert "key-1" in awaited(dataclasses.replace(honest, keys=()))
+    assert "key-1" in await awaited_keys(scene, dataclasses.replace(honest, keys=()))
     silent = tuple(dataclasses.replace(each, why="no signed statement", holds={}) for each in honest.custodians)
-    assert "not serving" in awaited(dataclasses.replace(honest, keys=(), custodians=silent))
+    assert "not serving" in await awaited_keys(scene, dataclasses.replace(honest, keys=(), custodians=silent))
 
 
 async def test_a_hidden_epoch_is_listed_all_the_same(scene, monkeypatch):

@@ -14,7 +14,7 @@ from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
 from keyquorum_custodian.server.calls.statements import state
 from tests.adversarial.coordinator.test_nothing_to_change import coordinator, revoke_and_lift  # noqa: F401
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene  # noqa: F401
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, printed, scene  # noqa: F401
 
 POLICY, SECOND = "1" * 64, "2" * 64
 """The digests of a document, and of the next roster."""
@@ -68,3 +68,16 @@ def test_a_liar_cannot_remove_the_warning_of_a_later_change(coordinator, caplog,
     with Report(Needs.DECISION, "") as report:
         asyncio.run(report.unchanged(Mock(ask=AsyncMock(return_value=Reading(statements, {}))), topic, digest, "it"))
     assert "This does not cover a change that was decided after" in caplog.text
+
+
+async def test_free_text_adds_no_rows_to_the_status(scene, monkeypatch):  # noqa: F811
+    """The coordinator copies a custodian's row into a warning, for a time when that custodian is silent."""
+    reporter = scene.running.server.status_reporter
+    async with connect(scene) as client:
+        row = next(each for each in printed(await client.status()).splitlines() if each.split()[:1] == ["is-1"])
+        await scene.down("is-1")
+        told = await reporter.status()
+        told.collateral_warnings.extend(["\n" * 60 + row, " " * 186 + row])
+        monkeypatch.setattr(reporter, "status", AsyncMock(return_value=told))
+        assert "serving" in row
+        assert row.strip() not in printed(await client.status())

@@ -17,6 +17,8 @@ from keyquorum.admin.operators.ceremonies import Ceremonies, CeremonyRecord, app
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.held_epochs import held_epochs
+from keyquorum.cluster.keys import all_as_stated, get_key
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress
 from keyquorum.cluster.report import Needs
@@ -119,6 +121,8 @@ class Completion:
             return f"not serving with this roster yet: {', '.join(late)}"
         if not first and (hidden := _hidden(status)):
             return f"custodians hold keys that the coordinator does not list: {some_of(hidden)}"
+        if not first and not self._failed and status.verified:
+            return as_operator(self._inbox.profile, partial(_unready, status))
         waits = [self._advance(step, view, status) for step in first.values() if step.key_id not in self._failed]
         if not any(waits) and self._failed:
             raise next(iter(self._failed.values()))
@@ -146,7 +150,7 @@ class Completion:
     def _not_in_use(self, view: OperatorView) -> str:
         newest = view.register.chain[-1]
         documents = {each.digest: each for each in (newest, *self._documents)}
-        outcomes = self._inbox.outcomes(documents, view=view)
+        outcomes = self._inbox.outcomes(documents)
         undecided = [documents[digest] for digest, each in outcomes.items() if not Needs.DECISION.is_met_by(each)]
         for each in undecided:
             if each.kind != ROSTER and not Needs.LEDGER.is_met_by(outcomes[each.digest]) and view.is_stale(each):
@@ -248,6 +252,25 @@ def _hidden(status: ClusterStatus) -> list[str]:
     held = {each for custodian in status.custodians for each in custodian.holds.items()} - shown
     active = {key.key_id for key in status.keys if key.active and (key.verified or not status.verified)}
     return sorted({key_id for (key_id, _), _ in held} - active)
+
+
+async def _unready(status: ClusterStatus, connection: Connection, profile: Profile) -> str:
+    """What is awaited although no key needs a ceremony by ``status``. That alone does not prove a key ready."""
+    shown = {key.key_id: key.record for key in sorted(status.keys, key=lambda key: key.epoch) if key.record}
+    ready = {key.record.certificate_sha256 for key in status.keys if key.record and key.active and key.verified}
+    unready = []
+    try:
+        # The status can lack a key that the ledger has, if no honest custodian holds it.
+        newest = (await held_epochs(connection, profile)).with_hidden(list(shown.values()))
+        # The coordinator could withhold an epoch's import or decision, and a liar could list it as retired.
+        for each in await all_as_stated(connection, profile, newest):
+            if each.policy.canary or (each.state == "active" and each.certificate_sha256 in ready):
+                continue
+            if (await get_key(connection, profile, each.key_id)).state != "destroyed":
+                unready.append(each.key_id)
+    except KeyquorumError as error:
+        return f"{error.message} ({error.actual})" if error.actual else error.message
+    return f"these keys take no new work: {some_of(unready)}. See `keyquorum cluster status`" if unready else ""
 
 
 def _asked_admins(status: ClusterStatus) -> Iterator[str]:

@@ -70,6 +70,7 @@ class Inbox:
         self._asked: tuple[frozenset[str], float] | None = None
         self._in_ledger: dict[str, Document] | None = None
         self._answered = False
+        self._complete: dict[str, str] = {}  # the kind of each complete change that any view had, by digest
 
     def __enter__(self) -> Self:
         return self
@@ -190,22 +191,19 @@ class Inbox:
         with self._lock:
             return self._propose(self.view(), document)
 
-    def outcomes(
-        self, digests: Iterable[str], seconds: float = 0, view: OperatorView | None = None
-    ) -> dict[str, Confirmation]:
+    def outcomes(self, digests: Iterable[str], seconds: float = 0) -> dict[str, Confirmation]:
         """What the custodians state about the complete changes and rosters among these documents, by digest.
 
-        Waits up to ``seconds`` for a decision. It is empty if the roster has no cluster id. Give the ``view`` that
-        the digests are from: the next one lacks a document if the board then shows a later version.
+        Waits up to ``seconds`` for a decision. It is empty if the roster has no cluster id.
         """
-        view = view or self.view()
-        found = (view.documents[each] for each in digests if each in view.documents)
-        in_ledger = (each for each in found if (each.roster if each.kind == ROSTER else each).cluster_id)
-        changes = [each for each in in_ledger if not view.item(each).missing]
+        digests = tuple(digests)
+        if any(each not in self._complete for each in digests):
+            self.view()
+        changes = [each for each in digests if each in self._complete]
         if not changes or not self.profile.exists():
             return {}
-        restarts = self._answered and any(each.kind == ROSTER for each in changes)
-        return outcomes(self.profile, (each.digest for each in changes), seconds, restarts=restarts)
+        restarts = self._answered and any(self._complete[each] == ROSTER for each in changes)
+        return outcomes(self.profile, changes, seconds, restarts=restarts)
 
     def latest(self, slot: str) -> Document | None:
         """The version that this operator's next change builds on: a proposal with their signature, or the one in force.
@@ -238,7 +236,10 @@ class Inbox:
                         member.board.post(item)
             if not self.profile.exists():
                 known = update_profile(member, self.profile)
-            return OperatorView(known, self.request, self._decided, self._ask_custodians(known))
+            view = OperatorView(known, self.request, self._decided, self._ask_custodians(known))
+            # The board could show a later version next time, so that a document would get no outcome.
+            self._complete |= {each.digest: each.kind for each in view.complete_changes()}
+            return view
 
     tray = view
     """The name of :meth:`view` in release 0.2."""

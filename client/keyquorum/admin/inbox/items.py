@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Final, Literal
 
@@ -88,6 +88,16 @@ class OperatorView:
             if self.register.roster and each.role in ("owner", "worker") and each.digest not in named
         ]
         return [*map(self.item, self.documents.values()), *map(self._request, sorted(requests, key=str))]
+
+    def complete_changes(self) -> Iterator[Document]:
+        """The changes and rosters that the ledger has, or that have enough signatures for it."""
+        # Custodians state only a payload's digest, so the coordinator could remove the signatures.
+        yield from (self.in_ledger or {}).values()
+        for each in self.documents.values():
+            if not (each.roster if each.kind == ROSTER else each).cluster_id:
+                continue
+            if each in self.register.chain or not each.missing(*self.register.deciding(each)):
+                yield each
 
     def base(self, slot: str) -> Document | None:
         """The version that the next one of this slot replaces. The ledger decides, where the board shows another."""

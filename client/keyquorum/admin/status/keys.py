@@ -77,14 +77,14 @@ class KeysStatus:
             same = [each.why for each in custodians] == [each.why for each in self.custodians]
             if self.settled and same and list_of == self.list_of:
                 return replace(self, custodians=custodians)
-        listed = {} if stated is None else await asyncio.to_thread(stated.epochs)
         claimed = {(each.key_id, each.epoch): each for each in epochs}
         serves = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
+        listed = {} if stated is None else await asyncio.to_thread(stated.epochs, () if serves else claimed)
         # Liars could list a real key as a canary, or with a rule that they meet alone. So a certificate must say that.
         # While no quorum serves, the status fails anyway.
-        doubted = {where: each.record for where, each in listed.items() if serves and not each.verified}
+        doubted = {where: each for where, each in listed.items() if not each.record or (serves and not each.verified)}
         unlisted = [each for where, each in claimed.items() if where not in listed]
-        unlisted += [_as_listed(claimed[where], record) for where, record in doubted.items() if where in claimed]
+        unlisted += [_as_listed(claimed[where], each) for where, each in doubted.items() if where in claimed]
         wanted = sorted({each.key_id for each in unlisted if each.certificate_digest not in certificates})
         problems: dict[str, KeyquorumError] = {}
         for key_id in wanted if stated is None or serves else wanted[:_MAX_FETCHED]:
@@ -100,9 +100,9 @@ class KeysStatus:
         # The coordinator cannot hide what a quorum holds, and one custodian cannot invent a key without a quorum.
         shown = {where: each for where, each in listed.items() if each.verified or where in claimed}
         keys += [
-            _stated_health(each, claimed.get(where), custodians)
+            _stated_health(each.record, claimed.get(where), custodians, verified=each.verified)
             for where, each in shown.items()
-            if where not in doubted
+            if each.record and where not in doubted
         ]
         if listed:
             keys.sort(key=lambda key: (key.key_id, -key.epoch))
@@ -151,24 +151,23 @@ async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHe
     return True
 
 
-def _as_listed(said: pb.EpochStatus, record: KeyRecord) -> pb.EpochStatus:
+def _as_listed(said: pb.EpochStatus, listed: StatedEpoch) -> pb.EpochStatus:
     """The coordinator's claim, with the state that custodians list."""
     return pb.EpochStatus(
         key_id=said.key_id,
         epoch=said.epoch,
         certificate_digest=said.certificate_digest,
         stale=said.stale,
-        state=record.state,
-        retired_at=record.retired_at,
+        state="retired" if listed.retired_at else "active",
+        retired_at=listed.retired_at,
     )
 
 
 def _stated_health(
-    stated: StatedEpoch, said: pb.EpochStatus | None, custodians: Sequence[CustodianHealth]
+    record: KeyRecord, said: pb.EpochStatus | None, custodians: Sequence[CustodianHealth], *, verified: bool
 ) -> KeyHealth:
-    record = stated.record
     stale = () if said is None else said.stale
-    return _health(record, record.state, record.retired_at, stale, custodians, verified=stated.verified)
+    return _health(record, record.state, record.retired_at, stale, custodians, verified=verified)
 
 
 def _key_health(

@@ -188,7 +188,7 @@ def _unchanged(
         return not_known("custodians", "no quorum answers")
     slots = {"roster", *view.in_ledger} - {each.slot for each in planned}
     compared = {each.digest: each for slot in sorted(slots) if (each := view.base(slot))}
-    outcomes = inbox.outcomes(compared, view=view)
+    outcomes = inbox.outcomes(compared)
     titles: dict[str, list[str]] = {}  # one absent custodian affects all documents in the same way
     for digest, found in outcomes.items():
         if not (quiet or Needs.EVERYONE.is_met_by(found)):

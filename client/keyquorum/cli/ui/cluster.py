@@ -42,13 +42,13 @@ def view(status: ClusterStatus, *, everything: bool = False) -> RenderableType:
 
 def away(status: ClusterStatus, error: KeyquorumError, since: int) -> RenderableType:
     """The last known status, below a message that it cannot be updated."""
-    news = Text(f"no new status since {utc(since)} UTC: {printable(error.message)}", style="bold red")
+    news = Text(f"no new status since {utc(since)} UTC: {_inline(error.message)}", style="bold red")
     return Group(news, Text("trying again; this is the last known status:", style="red"), *_parts(status))
 
 
 def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[RenderableType]:
     state = Text(status.headline, style="green" if status.healthy else "bold red")
-    yield Text.assemble(f"{utc(status.now)} UTC · ", state, f" · coordinator {printable(status.version)}")
+    yield Text.assemble(f"{utc(status.now)} UTC · ", state, f" · coordinator {_inline(status.version)}")
     roster, ledger = status.roster, status.ledger
     vouched = f"cosigned {span(status.now - ledger.witnessed_at)} ago" if ledger.witnessed_at else "not cosigned"
     yield Text(
@@ -79,23 +79,23 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
     if status.ceremonies:
         rows = [
             (
-                Text(f"{each.kind} {printable(each.key_id)} epoch {each.epoch}"),
-                Text(printable(each.step)),
+                Text(f"{each.kind} {_inline(each.key_id)} epoch {each.epoch}"),
+                Text(_inline(each.step)),
                 Text(span(status.now - each.created_at)),
-                Text(printable(", ".join(each.waiting)) or "-"),
+                Text(_inline(", ".join(each.waiting)) or "-"),
             )
             for each in status.ceremonies
         ]
         yield _table((f"running ceremony{star}", "step", "age", "waits for the operators of"), rows)
     if status.worker_counts:
-        counts = [f"{count} {printable(state)}" for state, count in sorted(status.worker_counts.items())]
+        counts = [f"{count} {_inline(state)}" for state, count in sorted(status.worker_counts.items())]
         yield Text.assemble((f"workers{star}: ", "bold"), ", ".join(counts))
     if status.drills:
-        passed = [f"{printable(each.kind)} {_ago(status.now, each.last_passed)}" for each in status.drills]
+        passed = [f"{_inline(each.kind)} {_ago(status.now, each.last_passed)}" for each in status.drills]
         yield Text.assemble((f"last passed drills{star}: ", "bold"), ", ".join(passed))
     for finding in _merged(status):
         mark = Text("! ", style="bold red") if finding.critical else Text("· ", style="yellow")
-        yield Text.assemble(mark, (printable(finding.about), "bold"), f": {printable(finding.text)}")
+        yield Text.assemble(mark, (_inline(finding.about), "bold"), f": {_inline(finding.text)}")
     if status.not_promised:
         lead = "Some" if status.verified else "The roster names no oldest release, so some"
         yield Text(f"{lead} promises do not hold yet:", style="yellow")
@@ -120,14 +120,14 @@ def _prospects(kind: str, prospects: Sequence[Prospect], now: int) -> Sequence[T
     if not working:
         return Text(_PLURALS[kind]), count, Text("-"), Text("-")
     losses, first = min(each.losses for each in working), min(working, key=lambda each: each.stops_at)
-    stops = f"in {span(first.stops_at - now)}, on {utc(first.stops_at)[:10]}: {printable(first.stops_because)}"
+    stops = f"in {span(first.stops_at - now)}, on {utc(first.stops_at)[:10]}: {_inline(first.stops_because)}"
     return Text(_PLURALS[kind]), count, Text(_any(losses), style="green" if losses else "yellow"), Text(stops)
 
 
 def _prospect(each: Prospect) -> Sequence[Text]:
     state = Text(each.state, style={"works": "green", "ended": "dim"}.get(each.state, "bold red"))
     stops = f"{utc(each.stops_at)[:16]}: {each.stops_because}" if each.works else each.cause
-    return Text(printable(each.label)), state, Text(_any(each.losses) if each.works else "-"), Text(printable(stops))
+    return Text(_inline(each.label)), state, Text(_any(each.losses) if each.works else "-"), Text(_inline(stops))
 
 
 def _shown(keys: Sequence[KeyHealth]) -> Sequence[KeyHealth]:
@@ -163,17 +163,17 @@ def _jurisdiction(status: ClusterStatus, name: str) -> Sequence[Text]:
     return (
         Text(name),
         Text(f"{serving} of {len(members)}", style="" if serving == len(members) else "yellow"),
-        Text(printable(lost), style="yellow" if needing else ""),
+        Text(_inline(lost), style="yellow" if needing else ""),
     )
 
 
 def _custodian(each: CustodianHealth, star: str) -> Sequence[Text]:
-    state = (printable(each.why_in_words) or "serving") + ("" if each.state_is_signed else star)
+    state = (_inline(each.why_in_words) or "serving") + ("" if each.state_is_signed else star)
     return (
         Text(each.custodian),
         Text(each.jurisdiction),
         Text(state, style="green" if each.serving else "red"),
-        Text(printable(each.circuit), style="" if each.circuit == "closed" else "yellow"),
+        Text(_inline(each.circuit), style="" if each.circuit == "closed" else "yellow"),
         Text(f"{each.latency_p95_ms:.0f} ms" if each.latency_p95_ms else "-"),
         Text(f"{each.clock_skew_ms / 1000:+.1f} s" if each.described_at else "-"),
         Text(f"{len(each.holds)}{'' if each.verified else star}" if each.described_at else "-"),
@@ -184,9 +184,9 @@ def _key(key: KeyHealth, now: int, star: str) -> Sequence[Text]:
     survival, record = key.survival, key.record
     if survival is None or record is None:
         return (
-            Text(printable(key.key_id)),
+            Text(_inline(key.key_id)),
             Text(str(key.epoch)),
-            Text(printable(key.state)),
+            Text(_inline(key.state)),
             Text("invalid certificate", style="bold red"),
         )
     if not survival.quorum:
@@ -200,9 +200,9 @@ def _key(key: KeyHealth, now: int, star: str) -> Sequence[Text]:
     serving = f"{len(survival.serving)} of {len(record.quorum.ids)}"
     canary = " (canary)" if key.canary else ""
     return (
-        Text(printable(key.key_id) + canary),
+        Text(_inline(key.key_id) + canary),
         Text(str(key.epoch)),
-        Text(printable(key.state) + star),
+        Text(_inline(key.state) + star),
         Text(span(now - key.created_at)),
         Text(f"in {span(key.rotates_at - now)}" if key.rotates_at > now else "due" if key.rotates_at else "-"),
         Text(serving, style="" if len(survival.serving) == len(record.quorum.ids) else "yellow"),
@@ -216,3 +216,8 @@ def _any(count: int) -> str:
 
 def _ago(now: int, then: int) -> str:
     return f"{span(now - then)} ago" if then else "never"
+
+
+def _inline(text: str) -> str:
+    """With line feeds or wide gaps, the coordinator or a custodian could draw a table of its own."""
+    return printable(" ".join(text.split()))
