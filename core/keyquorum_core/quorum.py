@@ -196,6 +196,11 @@ class Quorum:
         """Whether the set meets the rule. Ids outside the committee are ignored."""
         return self.is_qualified_mask(self.mask(ids))
 
+    def reached(self, values: Mapping[str, int]) -> int:
+        """The highest number that the values of a quorum reach, so that no liar can raise it. Or 0."""
+        order = sorted(values, key=lambda name: -values[name])
+        return next((values[name] for count, name in enumerate(order, 1) if self.is_qualified(order[:count])), 0)
+
     def is_qualified_mask(self, mask: int) -> bool:
         """Like :meth:`is_qualified`, for a set given as a :meth:`mask`."""
         holds = self._judged.get(mask)

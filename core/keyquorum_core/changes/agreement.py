@@ -162,11 +162,7 @@ class Statements:
 
     def reached(self, value: Callable[[Statement], int]) -> int:
         """The highest number that the current statements of a quorum reach, so that no liar can raise it. Or 0."""
-        order = sorted(self.current, key=lambda name: -value(self.current[name]))
-        for count in range(1, len(order) + 1):
-            if self._quorum.is_qualified(order[:count]):
-                return value(self.current[order[count - 1]])
-        return 0
+        return self._quorum.reached({name: value(each) for name, each in self.current.items()})
 
     def confirmation(self, digest: str, *, restricts: bool = False, last_moment: int = 0) -> Confirmation:
         """What became of a change in the question. One that only ``restricts`` applies before it is decided."""

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from keyquorum.admin.inbox.completion import _asked_admins
 from keyquorum.cluster.changes import Reading
 from keyquorum.cluster.report import Needs, Report
 from keyquorum_core.changes.agreement import Statements
@@ -68,6 +69,12 @@ def test_a_liar_cannot_remove_the_warning_of_a_later_change(coordinator, caplog,
     with Report(Needs.DECISION, "") as report:
         asyncio.run(report.unchanged(Mock(ask=AsyncMock(return_value=Reading(statements, {}))), topic, digest, "it"))
     assert "This does not cover a change that was decided after" in caplog.text
+
+
+def test_a_warning_cannot_choose_the_command_that_an_admin_is_told_to_run():
+    command = f"keyquorum-custodian approve {'a' * 32}"
+    liar = Mock(custodian="ch-1", ledger_warnings=[f"run: {command} --yes; reboot", "keyquorum-custodian approve; ls"])
+    assert list(_asked_admins(Mock(custodians=[liar]))) == [f"The admin of ch-1 runs: {command} --dir DIR"]
 
 
 async def test_free_text_adds_no_rows_to_the_status(scene, monkeypatch):  # noqa: F811

@@ -278,6 +278,7 @@ async def test_clocks_rosters_ledger_ceremonies_and_drills_are_looked_at(world: 
         custodian(message, "fr-1").described.version = "0.0.9"
         for each in message.custodians:
             each.described.ledger_witnessed_at = message.now - 400
+        custodian(message, "fr-1").described.ledger_witnessed_at = message.now  # a lie
         message.now += 60
         for each in message.custodians:
             each.described_at += 60

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -276,8 +277,9 @@ async def _unready(status: ClusterStatus, connection: Connection, profile: Profi
 def _asked_admins(status: ClusterStatus) -> Iterator[str]:
     for each in status.custodians:
         for warning in each.ledger_warnings:
-            if _APPROVE in warning:
-                yield f"The admin of {each.custodian} runs: {warning[warning.index(_APPROVE) :]}"
+            # A liar could put any command into its warning, and the operator would pass it on.
+            if asked := re.search(rf"{_APPROVE} [0-9a-f]{{32}}\b", warning):
+                yield f"The admin of {each.custodian} runs: {asked[0]} --dir DIR"
 
 
 def _of_ceremony(record: CeremonyRecord) -> str:

@@ -207,7 +207,9 @@ async def cluster_status(
     if stated is not None and not reachable:
         of_keys = (Finding(True, "custodians", "no quorum has signed that it serves"), *of_keys)
     roster = RosterHealth(profile.roster.version, profile.roster.digest, profile.roster.expires_at)
-    witnessed_at = max((each.ledger_witnessed_at for each in custodians), default=0)
+    cosigned = {each.custodian: each.ledger_witnessed_at for each in custodians if each.ledger_witnessed_at}
+    # With the latest of these times, one liar could remove the warning that custodians will stop.
+    witnessed_at = profile.quorum.reached(cosigned) or min(cosigned.values(), default=0)
     ledger = LedgerHealth(
         message.ledger.size,
         message.ledger.signed_at,
