@@ -53,6 +53,7 @@ __all__ = [
     "granted",
     "judge_owners",
     "kept",
+    "listed_by",
     "open_owners",
     "releasing",
     "replaced",
@@ -75,6 +76,11 @@ def withdrawn(owner: PublicIdentity, service: str) -> Topic:
 def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic:
     """The mark that means the time of the latest listed grant. It ends earlier grants that were never listed."""
     return Topic("granted", f"{data_sha256}/{to}", owner)
+
+
+def listed_by(owner: PublicIdentity, grant_id: str) -> Topic:
+    """The mark that means the fingerprint of the heir that has added this grant to a list, or changed its entry."""
+    return Topic("listed-by", grant_id, owner)
 
 
 def kept(owner: PublicIdentity, key_id: str, epoch: int, file_id: str) -> Topic:
@@ -170,6 +176,12 @@ class DataSetValue(OwnerValue):
             before = state.newest(mark)
             if before is None or int(before.means) < each.issued_at:
                 marks[mark] = str(each.issued_at)
+        if self.signer is not None:
+            # The ledger has no grants, so the gate compares their signers with this mark.
+            inherited = set() if named is None else set(self.of(named.content).grants)
+            for each in self.grants:
+                if each not in inherited:
+                    marks[listed_by(self.identity, each.id)] = self.signer.fingerprint
         return Effect(self.topic, change.digest, self.digest, marks)
 
 
@@ -204,6 +216,15 @@ class ServiceValue(OwnerValue):
 
     def find(self, service_id: str) -> ListedService | None:
         return next((each for each in self.services if each.id == service_id), None)
+
+    def effect(self, change: Bulletin, state: State) -> Effect:
+        if self.signer is not None:
+            before = state.newest(self.topic)
+            inherited = () if before is None else self.of(before.content).services
+            # An heir could list what the retired key has signed since, or give a withdrawn service a later date.
+            if not set(self.services).issubset(inherited):
+                raise RefusedError(Reason.UNKNOWN_OWNER, "an heir lists new services under its own identity")
+        return OwnerValue.effect(self, change, state)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

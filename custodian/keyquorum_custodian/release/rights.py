@@ -7,7 +7,7 @@ no list, and count until something ends them.
 from __future__ import annotations
 
 from keyquorum_core.changes.delegations import not_a_sealer, sealer
-from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended, granted, replaced, withdrawn
+from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended, granted, listed_by, replaced, withdrawn
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -46,6 +46,12 @@ class Rights:
         if any(each.means != header.digest for each in values):
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
         if values and all(grant.id in DataSetValue.of(each.content).ids for each in values):
+            signer = grant.signer or about.owner_identity
+            heirs = self._changes.restricting(listed_by(about.owner_identity, grant.id))
+            # An heir could list a retired key's grant, which would outlast its own revocation or its loss of the name.
+            if any(each.means != signer.fingerprint for each in heirs):
+                step = f"Ask {about.owner} to create it again."
+                raise RefusedError(Reason.GRANT, f"{what} was listed by an heir that has not signed it", next_step=step)
             self._require_decided(DataSetValue, topic, grant.id, what)
             return
         # The coordinator could use a grant whose change it reported as failed.

@@ -116,6 +116,25 @@ def _one_name() -> list[_Row]:
     ]
 
 
+def _heirs_lists(data: owners.DataSetValue) -> list[_Row]:
+    grant = owners.ListedGrant("ab" * 16, "carol", NOW, NOW + 60, "", ())
+    first = owned(data, "bob", last_moment=NOW)
+    added = owned(replace(data, grants=(grant,)), "bob", replaces=name_of(first).digest)
+    same = owned(replace(data, grants=(grant,)), "bob", replaces=name_of(added).digest)
+    changed = owned(replace(data, grants=(replace(grant, not_after=NOW),)), "bob", replaces=name_of(same).digest)
+    marked = {data.topic: DATA, owners.listed_by(ALICE, grant.id): BOB.fingerprint}
+    empty = owners.ServiceValue(owner="alice", identity=ALICE, signer=BOB, name="model")
+    service = replace(empty, services=(owners.ListedService("cd" * 16, NOW, NOW + 60),))
+    return [
+        ("a change of the heir", first, "ok", {data.topic: DATA}),
+        ("the heir adds a grant", added, "ok", marked | {owners.granted(ALICE, DATA, "carol"): str(NOW)}),
+        ("the heir keeps a grant", same, "ok", {data.topic: DATA}),
+        ("the heir changes a grant's entry", changed, "ok", marked),
+        ("the heir adds a service of the retired identity", owned(service, "bob"), "UNKNOWN_OWNER", {}),
+        ("the heir adds no service", owned(empty, "bob"), "ok", {empty.topic: ""}),
+    ]
+
+
 def ledger() -> list[_Row]:
     a, b, c = (each.id for each in FIRST.custodians[:3])
     alice, bob, topic = ALICE.fingerprint, BOB.fingerprint, TO_BOB.topic
@@ -177,7 +196,7 @@ def ledger() -> list[_Row]:
             {},
         ),
         ("another heir", owned(replace(data, signer=CAROL), "carol"), "UNKNOWN_OWNER", {}),
-        ("a change of the heir", owned(replace(data, signer=BOB), "bob", last_moment=NOW), "ok", {data.topic: DATA}),
+        *_heirs_lists(replace(data, signer=BOB)),
         ("a kind that no heir signs for a retired identity", owned(cipher, "bob"), "UNKNOWN_OWNER", {}),
         ("back to a retired identity", transfer(Transfer("bob", BOB, "alice", alice), "bob"), "UNKNOWN_OWNER", {}),
         ("members", members, "ok", {Topic("members"): "1", standing.first_named("alice"): "aa" * 32}),

@@ -2,6 +2,7 @@
 hospital for Carol. If they do so first, Bob has lost the name, and no one may believe what he has signed under it."""
 
 import asyncio
+import secrets
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -10,12 +11,22 @@ import pytest
 from keyquorum.admin.transfers import _warn_of_lost_name
 from keyquorum.cluster.heirs import require_own
 from keyquorum.data.small.epochs import Epochs
-from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue
+from keyquorum_core.changes.owners import (
+    CipherValue,
+    DataSetValue,
+    ListedGrant,
+    ListedService,
+    ServiceValue,
+    Withdrawal,
+)
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job.service import revocation_id
+from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.service import Service, revocation_id
+from keyquorum_core.release.key_request import peek_request
 from keyquorum_gpu_worker.agent.standing import require_standing
 from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.claimed import as_claimed
@@ -24,6 +35,7 @@ from tests.adversarial.owners.test_unwanted_transfers import session_of
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change, signed_statements
 from tests.support.scenes.transitions import enter_offers, next_roster, serving, vouch
+from tests.support.vendor import MEASUREMENT
 
 template, scene = test_transfers.template, test_transfers.scene
 
@@ -69,7 +81,7 @@ def outcome(call):
     return "ok"
 
 
-async def agent_asks(scene):
+async def agent_asks(scene, keys):
     """The quorum needs the last custodian, which can be new."""
     committee = scene.committee
 
@@ -80,7 +92,7 @@ async def agent_asks(scene):
 
     link = SimpleNamespace(unary=unary, changes=SimpleNamespace(State=None))
     service = SimpleNamespace(name="model", listed=True)
-    manifest = SimpleNamespace(owner="hospital", owner_identity=scene.bob.identity.public, service=service)
+    manifest = SimpleNamespace(owner="hospital", owner_identity=keys.identity.public, service=service)
     await require_standing(link, committee.roster, manifest, SUBJECT)
 
 
@@ -109,7 +121,7 @@ def test_an_heir_counts_only_if_it_had_the_name_when_it_retired(scene, has_lost,
         "client, his data": outcome(require_own(session, sealed)),
         "gate, his header": scene.asks(heir, signed),
         "gate, his data": scene.asks(heir, sealed),
-        "agent": outcome(agent_asks(scene)),
+        "agent": outcome(agent_asks(scene, scene.bob)),
         "oldest epoch": asyncio.run(oldest_epoch(session, heir)),
     }
     refusals = dict.fromkeys(found, Reason.UNKNOWN_OWNER)
@@ -136,6 +148,79 @@ def test_a_kept_mark_gives_a_former_heir_no_say(scene, left_out):
     assert not control.has_held("hospital", bob)
     assert bob not in control.earlier("hospital")
     assert scene.hospital.identity.public in control.earlier("hospital")
+
+
+def adds_grant(scene, lister, signer):
+    """``lister`` adds a new grant of ``signer`` to the list of the hospital's recoverable data set."""
+    header, to = scene.recoverable, scene.committee.owner.identity.public.fingerprint
+    grant = Grant(header.digest, "alice", gate.START, gate.START + 9999, secrets.token_hex(16), to_identity=to)
+    grant = replace(grant, listed=True, signer=None if signer is scene.hospital else signer.identity.public)
+    value = DataSetValue(owner="hospital", identity=scene.hospital.identity.public, name="scans", digest=header.digest)
+    if before := scene.node.changes.newest(value.topic):
+        value = DataSetValue.of(before.content)
+    value = replace(value, grants=(*value.grants, ListedGrant.of(grant)))
+    enter(scene.committee, heirs_change(scene, lister, value))
+    return grant.sign(signer.identity)
+
+
+def heirs_change(scene, keys, value):
+    signer = None if keys is scene.hospital else keys.identity.public
+    return owners_change(scene.committee, keys.identity, replace(value, signer=signer))
+
+
+@pytest.mark.parametrize("then", ["nothing", "a new custodian", "a continuation"])
+@pytest.mark.parametrize("bob", ["has lost the name", "is robbed"])
+def test_an_heir_lists_nothing_that_a_retired_key_has_signed(scene, bob, then):
+    """It would count as the hospital's, and so outlast all that Bob has signed himself."""
+    carol, hospital = scene.admit("carol"), scene.hospital
+    grants = {"inherited": adds_grant(scene, hospital, hospital)}
+    scene.transfer()
+    if bob == "has lost the name":
+        recover(scene, carol)
+    grants |= {"his own": adds_grant(scene, scene.bob, scene.bob), "planted": adds_grant(scene, scene.bob, hospital)}
+    services = (ListedService(revocation_id(SUBJECT), gate.START, 2**32),)
+    value = ServiceValue(owner="hospital", identity=hospital.identity.public, name="model", services=services)
+    enter(scene.committee, heirs_change(scene, scene.bob, value))
+    if bob == "is robbed":
+        enter(scene.committee, scene.revocation(scene.bob))
+    scene.transfer(scene.bob, carol, name="bob", by_operators=bob == "is robbed")
+    grants["her own"] = adds_grant(scene, carol, carol)
+    if then == "a new custodian":
+        replace_a_custodian(scene, carol)
+    if then == "a continuation":
+        scene.continues()
+    found = {name: scene.uses(each, scene.recoverable) for name, each in grants.items()}
+    assert found | {"service": outcome(agent_asks(scene, hospital))} == {
+        "inherited": "ok",
+        "his own": Reason.REVOKED if bob == "is robbed" else Reason.UNKNOWN_OWNER,
+        "planted": Reason.GRANT,
+        "her own": "ok",
+        "service": Reason.NO_QUORUM,
+    }
+
+
+def test_a_thief_of_the_heirs_key_brings_back_no_withdrawn_service(scene):
+    committee, alice, carol = scene.committee, scene.committee.owner, scene.admit("carol")
+    named = Service(name="model", machines=({"sev-snp.measurement": MEASUREMENT.hex()},), listed=True)
+    header = scene.sealed(alice, name="service", layout="job", classification="internal")
+    service = gate.signed(committee, options=JobOptions(service=named, egress=("*",), sealed_key=header.encoded))
+
+    def runs():
+        return scene.outcome(committee.worker_request(scene.evidence, service, scene.signing, egress=("*",)))
+
+    who = {"owner": "alice", "identity": alice.identity.public}
+    entry = ListedService(revocation_id(peek_request(service).binding().subject), gate.START, gate.START + 9999)
+    value = ServiceValue(**who, name="model", services=(entry,))
+    enter(committee, owners_change(committee, alice.identity, value))
+    assert runs() == "ok"
+    enter(committee, owners_change(committee, alice.identity, Withdrawal(**who, service="model")))
+    assert runs() is Reason.REVOKED
+    scene.transfer(alice, name="alice")
+    later = replace(entry, issued_at=gate.START + 5000)
+    enter(committee, heirs_change(scene, scene.bob, replace(value, services=(later,))))
+    enter(committee, scene.revocation(scene.bob))
+    scene.transfer(scene.bob, carol, name="bob", by_operators=True)
+    assert runs() is Reason.REVOKED
 
 
 def test_operators_are_warned_before_they_take_a_name_from_its_heir(scene, caplog):

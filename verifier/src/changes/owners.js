@@ -51,6 +51,12 @@ function dropped(before, entries, owner) {
   return (before ?? []).filter((each) => !ids.has(each.id)).map((each) => mark("ended", each.id, owner));
 }
 
+/** The entries that the value before lacks, or has with other members. */
+function added(before, entries) {
+  const known = new Set((before ?? []).map((each) => sha256(canonical(each))));
+  return entries.filter((each) => !known.has(sha256(canonical(each))));
+}
+
 const timeIn = (state, kind, name, owner) => Number(state.get(kind, name, owner)?.means ?? -1);
 
 function dataSet(change, state) {
@@ -74,6 +80,9 @@ function dataSet(change, state) {
     const name = `${body.digest}/${to}`;
     if (time > timeIn(state, "granted", name, owner)) marks.push(mark("granted", name, owner, time));
   }
+  if (body.signer) {
+    for (const each of added(before?.kept.grants, body.grants)) marks.push(mark("listed-by", each.id, owner, signer.fingerprint));
+  }
   if (body.digest === "" || (before && before.means !== body.digest)) marks.push(mark("replaced", body.name, owner));
   return { marks };
 }
@@ -81,7 +90,9 @@ function dataSet(change, state) {
 function service(change, state) {
   const services = is.list(is.object({ id, issued_at: is.count, not_after: is.count }), 0, 1024);
   const { body, owner } = ownerOf(change, state, { name: is.name, services });
-  const ended = dropped(state.get("service", body.name, owner)?.kept, body.services, owner);
+  const before = state.get("service", body.name, owner)?.kept;
+  need(!body.signer || !added(before, body.services).length, "UNKNOWN_OWNER", "an heir lists a retired identity's service");
+  const ended = dropped(before, body.services, owner);
   return { marks: [mark("service", body.name, owner, "", body.services), ...ended] };
 }
 
