@@ -131,6 +131,10 @@ class Listing:
     async def grant(self, header: DataSetHeader, grant: Grant) -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids
         of those that it replaced."""
+        # Custodians would ignore the grant in a list of another name.
+        if (owner := header.description.owner) != self._owner.name:
+            message = f"data set {header.description.name} is of {owner}, not of {self._owner.name}"
+            raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=f"Act for {owner} to grant it.")
         new, mark, replaced = ListedGrant.of(grant), ended(header.description.owner_identity, grant.id), list[str]()
 
         def change(value: DataSetValue, reading: Reading) -> DataSetValue:

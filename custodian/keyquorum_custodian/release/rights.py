@@ -45,14 +45,14 @@ class Rights:
         # The coordinator could keep a data set that its owner has removed or replaced.
         if any(each.means != header.digest for each in values):
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
-        if values and all(grant.id in DataSetValue.of(each.content).ids for each in values):
+        if values and all(grant.id in DataSetValue.of(each.content).ids_for(about.owner) for each in values):
             signer = grant.signer or about.owner_identity
             heirs = self._changes.restricting(listed_by(about.owner_identity, grant.id))
             # An heir could list a retired key's grant, which would outlast its own revocation or its loss of the name.
             if any(each.means != signer.fingerprint for each in heirs):
                 step = f"Ask {about.owner} to create it again."
                 raise RefusedError(Reason.GRANT, f"{what} was listed by an heir that has not signed it", next_step=step)
-            self._require_decided(DataSetValue, topic, grant.id, what)
+            self._require_decided(DataSetValue, topic, about.owner, grant.id, what)
             return
         # The coordinator could use a grant whose change it reported as failed.
         if grant.listed:
@@ -74,8 +74,9 @@ class Rights:
         if self._is_ended(signed.owner, signed.owner_identity, own_id):
             raise _revoked(what, signed.owner)
         topic = Topic(ServiceValue.KIND, name, signed.owner_identity)
-        entries = [ServiceValue.of(each.content).find(own_id) for each in self._changes.restricting(topic)]
-        listed = entries[0] if entries and all(entries) else None
+        values = [ServiceValue.of(each.content) for each in self._changes.restricting(topic)]
+        is_listed = values and all(own_id in each.ids_for(signed.owner) for each in values)
+        listed = values[0].find(own_id) if is_listed else None
         # The coordinator could hide a service from its owner's list, or enter it after the withdrawal.
         withdrawals = self._changes.restricting(withdrawn(signed.owner_identity, name))
         if any((listed or signed).issued_at <= int(each.means) for each in withdrawals):
@@ -84,7 +85,7 @@ class Rights:
         if withdrawals and listed is None and not signed.service.listed:
             raise _revoked(what, signed.owner)
         if listed is not None:
-            self._require_decided(ServiceValue, topic, own_id, what)
+            self._require_decided(ServiceValue, topic, signed.owner, own_id, what)
             return
         # The coordinator could run a service whose change it reported as failed.
         if signed.service.listed:
@@ -108,10 +109,12 @@ class Rights:
         marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id)
         return self._old.has(owner, own_id) or any(self._changes.newest(each) for each in marks)
 
-    def _require_decided(self, kind: type[DataSetValue | ServiceValue], topic: Topic, own_id: str, what: str) -> None:
+    def _require_decided(
+        self, kind: type[DataSetValue | ServiceValue], topic: Topic, owner: str, own_id: str, what: str
+    ) -> None:
         decided = self._changes.decided(topic)
         # Data that left in a fork of the ledger would not come back when the fork ends.
-        if decided is None or own_id not in kind.of(decided.content).ids:
+        if decided is None or own_id not in kind.of(decided.content).ids_for(owner):
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 f"too few custodians or witnesses have cosigned {what}",

@@ -10,6 +10,7 @@ import pytest
 
 from keyquorum.admin.transfers import _warn_of_lost_name
 from keyquorum.cluster.heirs import require_own
+from keyquorum.data.listing import Listing
 from keyquorum.data.small.epochs import Epochs
 from keyquorum_core.changes.owners import (
     CipherValue,
@@ -199,8 +200,9 @@ def test_an_heir_lists_nothing_that_a_retired_key_has_signed(scene, bob, then):
     }
 
 
-def test_a_thief_of_the_heirs_key_brings_back_no_withdrawn_service(scene):
-    committee, alice, carol = scene.committee, scene.committee.owner, scene.admit("carol")
+def alices_service(scene):
+    """Returns a list with a new service, and a function that asks the gate for its key."""
+    committee, alice = scene.committee, scene.committee.owner
     named = Service(name="model", machines=({"sev-snp.measurement": MEASUREMENT.hex()},), listed=True)
     header = scene.sealed(alice, name="service", layout="job", classification="internal")
     service = gate.signed(committee, options=JobOptions(service=named, egress=("*",), sealed_key=header.encoded))
@@ -208,19 +210,64 @@ def test_a_thief_of_the_heirs_key_brings_back_no_withdrawn_service(scene):
     def runs():
         return scene.outcome(committee.worker_request(scene.evidence, service, scene.signing, egress=("*",)))
 
-    who = {"owner": "alice", "identity": alice.identity.public}
     entry = ListedService(revocation_id(peek_request(service).binding().subject), gate.START, gate.START + 9999)
-    value = ServiceValue(**who, name="model", services=(entry,))
+    return ServiceValue(owner="alice", identity=alice.identity.public, name="model", services=(entry,)), runs
+
+
+def test_a_thief_of_the_heirs_key_brings_back_no_withdrawn_service(scene):
+    committee, alice, carol = scene.committee, scene.committee.owner, scene.admit("carol")
+    value, runs = alices_service(scene)
+    who = {"owner": "alice", "identity": alice.identity.public}
     enter(committee, owners_change(committee, alice.identity, value))
     assert runs() == "ok"
     enter(committee, owners_change(committee, alice.identity, Withdrawal(**who, service="model")))
     assert runs() is Reason.REVOKED
     scene.transfer(alice, name="alice")
-    later = replace(entry, issued_at=gate.START + 5000)
+    later = replace(value.services[0], issued_at=gate.START + 5000)
     enter(committee, heirs_change(scene, scene.bob, replace(value, services=(later,))))
     enter(committee, scene.revocation(scene.bob))
     scene.transfer(scene.bob, carol, name="bob", by_operators=True)
     assert runs() is Reason.REVOKED
+
+
+@pytest.mark.parametrize("command", ["push", "remove"])
+def test_no_grant_hides_from_the_heir_in_a_list_of_another_name(scene, command):
+    """The heir leaves such a list alone, because one identity can have several names."""
+    grant = scene.listed()
+    topic = DataSetValue(owner="hospital", identity=scene.hospital.identity.public, name="cohort", digest="").topic
+    value = DataSetValue.of(scene.node.changes.newest(topic).content)
+    enter(scene.committee, heirs_change(scene, scene.hospital, replace(value, owner="other")))
+    scene.transfer()
+    own = scene.sealed(scene.heir)
+    listing = asyncio.run(Listing.of(session_of(scene, scene.heir, own)))
+    asyncio.run(listing.name(own) if command == "push" else listing.remove(own, by_name=True))
+    assert scene.uses(grant) is Reason.GRANT
+
+
+def test_an_heir_lists_no_grant_under_another_of_its_names(scene):
+    scene.transfer()
+    header = scene.sealed(scene.heir)
+    grant = Grant(header.digest, "alice", gate.START, gate.START + 9999, secrets.token_hex(16))
+    for keys, expected in ((scene.bob, Reason.UNKNOWN_OWNER), (scene.heir, "ok")):
+        listing = asyncio.run(Listing.of(session_of(scene, keys, header)))
+        assert outcome(listing.grant(header, grant)) == expected
+
+
+def test_no_service_hides_from_the_heirs_update_in_a_list_of_another_name(scene):
+    committee, alice = scene.committee, scene.committee.owner
+    value, runs = alices_service(scene)
+    enter(committee, owners_change(committee, alice.identity, replace(value, owner="other")))
+    scene.transfer(alice, name="alice")
+    listing = asyncio.run(Listing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
+    assert (asyncio.run(listing.services("model")), runs()) == ((), Reason.GRANT)
+
+
+def test_an_agent_takes_no_service_from_a_list_of_another_name(scene):
+    services = (ListedService(revocation_id(SUBJECT), gate.START, 2**32),)
+    for owner, expected in (("hospital", "ok"), ("other", Reason.NO_QUORUM)):
+        value = ServiceValue(owner=owner, identity=scene.hospital.identity.public, name="model", services=services)
+        enter(scene.committee, heirs_change(scene, scene.hospital, value))
+        assert outcome(agent_asks(scene, scene.hospital)) == expected
 
 
 def test_operators_are_warned_before_they_take_a_name_from_its_heir(scene, caplog):
