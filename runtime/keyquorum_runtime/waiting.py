@@ -22,7 +22,7 @@ async def set_within(event: asyncio.Event, seconds: float | None) -> bool:
         return False
 
 
-async def end_tasks(tasks: Iterable[asyncio.Future[object]]) -> None:
+async def end_tasks(tasks: Iterable[asyncio.Task[object]]) -> None:
     """Cancel the tasks, and wait until they have ended. Their errors are ignored.
 
     A library can turn a cancellation into an error, after which a loop would try again. So this cancels repeatedly."""
