@@ -16,6 +16,7 @@ from keyquorum_coordinator.jobs import ended
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.ledger.approval_requests import approval_requests
 from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.contents import unpadded
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
@@ -187,9 +188,12 @@ class ChangesService(rpc.ChangesServicer):
         # One lying custodian could name changes that only it has, and send them slowly.
         for digest in sorted(each for each, names in naming.items() if self._fanout.quorum.is_qualified(names)):
             row = await self._changes.contents.find(digest)
-            if row is not None and _may_read(peer_of(context), row, question) and size + row.size <= _MAX_CONTENTS:
-                answer.contents[digest] = row.content
-                size += row.size
+            if row is None or not _may_read(peer_of(context), row, question):
+                continue
+            content = await unpadded(row.content)
+            if size + len(content) <= _MAX_CONTENTS:
+                answer.contents[digest] = content
+                size += len(content)
         return answer
 
 

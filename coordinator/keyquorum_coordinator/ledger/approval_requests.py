@@ -22,16 +22,21 @@ def approval_requests(name: str, delegate: str, now: int, session: Session) -> d
     """The requests from and to this owner that have not ended, by digest. The smallest, if not all fit one answer.
 
     A ``delegate`` of the owner gets only its own."""
-    recent = select(ChangeRow.content_sha256, ChangeRow.owner, ChangeRow.size).filter_by(kind=ApprovalRequest.KIND)
+    recent = select(ChangeRow.content_sha256, ChangeRow.owner, ChangeRow.size, ChangeRow.stored_at)
+    recent = recent.filter_by(kind=ApprovalRequest.KIND)
     seen: Counter[str] = Counter()
     newest = []
-    for sha256, owner, size in session.execute(recent.order_by(ChangeRow.stored_at.desc())).all():
+    for sha256, owner, size, stored_at in session.execute(recent.order_by(ChangeRow.stored_at.desc())).all():
         seen[owner] += 1
         if seen[owner] <= _PER_ASKER:
-            newest.append((size, sha256))
-    found, room = {}, _MAX_BYTES
-    for size, sha256 in sorted(newest):
+            # A request from a custodian has no date. It comes last, because a liar can invent any number of askers.
+            newest.append((not stored_at, size, sha256))
+    found, room = dict[str, bytes](), _MAX_BYTES
+    for from_custodian, size, sha256 in sorted(newest):
         if size > room:
+            break
+        # The caller asks the custodians about all requests in one question, which has a limit.
+        if from_custodian and len(found) >= _PER_ASKER:
             break
         row = session.get_one(ChangeRow, sha256)
         request = ApprovalRequest.of(row.content)

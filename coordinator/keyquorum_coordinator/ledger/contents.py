@@ -5,8 +5,10 @@ So a coordinator whose database is older than its ledger gets them back.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
+import json
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final
 
@@ -32,7 +34,7 @@ from keyquorum_core.operators.succession import open_successor
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Contents", "follows"]
+__all__ = ["Contents", "follows", "unpadded"]
 
 _AT_ONCE: Final = 16 << 20
 """After this many bytes of contents, the rest waits for the next message."""
@@ -46,6 +48,7 @@ _MALFORMED: Final = ""
 """The kind of a content that cannot be read."""
 _ANSWER_SECONDS: Final = 5.0
 _RECENT_BYTES: Final = 1 << 20
+_SMALL: Final = 1 << 16
 _STORE: Final = """
 INSERT INTO changes (content_sha256, digest, kind, owner, size, stored_at, content) VALUES (?, ?, ?, ?, ?, ?, ?)
 """
@@ -160,7 +163,7 @@ class Contents:
         while roster is not None and roster.version > after:
             before = await self.roster(roster.previous)
             if (envelope := await self._copy_to_serve(roster.digest, before)) is not None:
-                found[roster.digest] = envelope
+                found[roster.digest] = await unpadded(envelope)
             roster = before
         # Custodians install a roster before the coordinator does.
         reached = [self._fanout.roster]
@@ -170,7 +173,7 @@ class Contents:
                 if (envelope := await self._copy_to_serve(digest, before)) is not None:
                     reached.append(await self._database.call(peek_roster, envelope))
                     if reached[-1].version > after:
-                        found[digest] = envelope
+                        found[digest] = await unpadded(envelope)
         return found
 
     async def _claiming_to_follow(self, before: Roster) -> list[str]:
@@ -270,9 +273,19 @@ def follows(envelope: bytes, before: Roster) -> bool:
     return True
 
 
+async def unpadded(envelope: bytes) -> bytes:
+    """A stored envelope as callers get it. Anyone can add white space to one, until a few fill a whole answer."""
+    if len(envelope) <= _SMALL:
+        return envelope
+    return await asyncio.to_thread(lambda: json.dumps(json.loads(envelope), separators=(",", ":")).encode())
+
+
 def _row(content: bytes, now: int) -> ChangeRow:
     named = name_of(content)
     kind = named.topic.kind
+    # A bulletin can claim this kind. Whoever reads the stored rosters would fail at it.
+    if kind == ROSTER.kind:
+        peek_roster(content)
     if kind == EPOCH:  # owners' notices share this topic with the erasure
         kind = peek_bulletin(content).kind
     return ChangeRow(

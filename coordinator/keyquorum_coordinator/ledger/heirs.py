@@ -61,14 +61,18 @@ class Heirs:
 
     async def has_name(self, name: str, fingerprint: str) -> bool:
         """Whether a quorum knows this identity under this name now. Raises ``NO_QUORUM``."""
+        return fingerprint == await self.fingerprint_of(name)
+
+    async def fingerprint_of(self, name: str) -> str | None:
+        """The identity that a quorum knows under this name now, if any. Raises ``NO_QUORUM``."""
         if not self._fanout.roster.cluster_id:  # custodians state nothing
-            return False
+            return None
         question = Question(secrets.token_hex(16), owner=name)
         statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
         try:
-            return fingerprint == statements.fingerprint_of(name)
+            return statements.fingerprint_of(name)
         except RefusedError:
-            return False
+            return None
 
     async def _means(self, topic: Topic, sure: bool) -> str:
         if not self._fanout.roster.cluster_id:

@@ -6,9 +6,11 @@ import asyncio
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, Generic, TypeVar
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.changes import Changes
@@ -30,7 +32,6 @@ _FRESH_SECONDS: Final = 10.0
 _OLDEST_SECONDS: Final = 30.0
 """A change that another coordinator entered takes at most this long to count here. Custodians apply it at once."""
 _DOUBTED_SECONDS: Final = 1.0
-_RECENT: Final = 16
 _T = TypeVar("_T")
 
 
@@ -80,6 +81,8 @@ class Teams:
         self._database = database
         self._heirs = heirs
         self._lists: Cache[str, _Stated[Delegations | None]] = Cache(4096)
+        self._signers: dict[str, str] = {}
+        """For the SHA-256 of a stored list: the fingerprint that it names. So a false list is read only once."""
         self._issuers = _Stated(self._ask_issuers)
 
     async def of(self, owner: str, *, doubted: bool = False) -> Delegations | None:
@@ -105,16 +108,25 @@ class Teams:
         self._lists[owner] = _Stated(lambda: self._ask_list(owner))
 
     async def _ask_list(self, owner: str) -> Delegations | None:
-        query = select(ChangeRow.content).filter_by(owner=owner, kind=Delegations.KIND)
-        query = query.order_by(ChangeRow.stored_at.desc()).limit(_RECENT)
+        query = select(ChangeRow.content_sha256).filter_by(owner=owner, kind=Delegations.KIND)
+        query = query.order_by(ChangeRow.stored_at.desc())
+        stored = await self._database.read(lambda session: list(session.scalars(query)))
         # Without a stored list, no custodian is asked. So strangers cannot keep them busy.
-        contents = await self._database.read(lambda session: list(session.scalars(query)))
-        found = {each.identity: each for each in await asyncio.to_thread(lambda: list(map(Delegations.of, contents)))}
-        for identity, claimed in found.items():
-            # An earlier owner of this name, or a thief of its TLS key, has lists too.
-            if await self._heirs.has_name(owner, identity.fingerprint):
-                content = await self._newest(claimed.topic)
-                return None if content is None else Delegations.of(content)
+        fingerprint = await self._heirs.fingerprint_of(owner) if stored else None
+        topic = await self._topic_of(fingerprint, stored) if fingerprint else None
+        content = None if topic is None else await self._newest(topic)
+        return None if content is None else Delegations.of(content)
+
+    async def _topic_of(self, fingerprint: str, stored: list[str]) -> Topic | None:
+        """An earlier owner of this name has lists too. A lying custodian or a thief of the owner's TLS key can add any
+        number of them."""
+        for sha256 in stored:
+            if self._signers.get(sha256, fingerprint) != fingerprint:
+                continue
+            claimed = await asyncio.to_thread(Delegations.of, await self._database.read(partial(_content, sha256)))
+            self._signers[sha256] = claimed.identity.fingerprint
+            if claimed.identity.fingerprint == fingerprint:
+                return claimed.topic
         return None
 
     async def _ask_issuers(self) -> Issuers:
@@ -130,3 +142,7 @@ class Teams:
         question = Question(secrets.token_hex(16), (topic.tag,))
         statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
         return statements.newest(topic).digest
+
+
+def _content(sha256: str, session: Session) -> bytes:
+    return session.get_one(ChangeRow, sha256).content

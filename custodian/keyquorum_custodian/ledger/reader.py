@@ -18,6 +18,7 @@ from keyquorum_core.leaves.types import Change, Continuation, Run
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.merkle import HASH_SIZE
 from keyquorum_core.ledger.segments import Segment
+from keyquorum_core.ledger.tiles import MAX_ENTRY
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
@@ -218,6 +219,9 @@ class Reader:
         if not first and self.transitions is not None:
             self.transitions.begins_with(leaves[0])
         for index, leaf in enumerate(leaves, first):
+            # No entry bundle can hold it, so auditors could never get the releases beside it.
+            if len(leaf) > MAX_ENTRY:
+                return index - first
             if _RUN in leaf and (run := Run.recognise(leaf)) is not None:
                 self.runs.count(index, run)
             elif _CHANGE in leaf and (change := Change.recognise(leaf)) is not None:

@@ -120,7 +120,7 @@ class NewLog:
 
     def warnings(self) -> list[str]:
         if self.accepted or not self._problems:
-            return self._kept.warnings()
+            return self._kept.warnings(int(self._clock()))
         if self._problems == [_LACKS_DECIDED]:
             return [f"THE NEW LEDGER IS REFUSED: {_LACKS_DECIDED}. {_CONTINUE_AGAIN}"]
         return [

@@ -137,10 +137,10 @@ class Kept:
             if last is not None and present is not None and last.means != ERASED and last.digest != present.digest:
                 yield tag, last
 
-    def warnings(self) -> list[str]:
+    def warnings(self, now: int) -> list[str]:
         """Backups and testimonies lack the kept changes, so a new or restored custodian would not have them."""
         found = ((tag, change) for tag in self._kept for change in self._changes.kept(tag, MAX_INTEGER))
-        kept = {change.digest for tag, change in found if not self._is_spent(tag, change)}
+        kept = {change.digest for tag, change in found if not self._is_spent(tag, change, now)}
         if not kept:
             return []
         return [
@@ -148,14 +148,15 @@ class Kept:
             " repeat them before a custodian is added or restored; see docs/guides/coordinator/ledger.md"
         ]
 
-    def _is_spent(self, tag: str, kept: InForce) -> bool:
+    def _is_spent(self, tag: str, kept: InForce, now: int) -> bool:
         """Whether a custodian without this kept change would allow nothing more. No signer may be able to set such a
         mark again, so a warning about it would never end."""
         kind, own = _kind(kept), name_of(kept.content).topic.tag
         if kind == Approval.KIND:
             both = (each for each in (kept, self._changes.at(tag, MAX_INTEGER)) if each is not None)
             approvals = (Approval.of(each.content) for each in both)
-            return all(not each.refusal and each.not_after <= self._changes.time for each in approvals)
+            # The gate uses its clock. The coordinator could set the ledger's time ahead.
+            return all(not each.refusal and each.not_after <= now for each in approvals)
         in_log = self._changes.at(own, MAX_INTEGER)
         # The change that has set the mark is not repeated yet.
         if tag == own or in_log is None or self._changes.kept(own, MAX_INTEGER):

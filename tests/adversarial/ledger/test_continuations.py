@@ -347,6 +347,9 @@ def test_the_warning_about_a_lost_approval_ends_with_its_request_but_not_that_ab
     signs(committee, Approval(owner=owner.name, identity=owner.identity.public, refusal=refusal, **about))
     lose_changes_after(committee, earlier)
     assert warns(committee)
+    committee.ledger.enter(withdrawal(committee, service="other"), at=committee.clock.now + DAY)
+    vouch(committee)
+    assert warns(committee), "the coordinator chooses the ledger's time"
     committee.clock.now += 100
     revoke(committee)
     assert warns(committee) is bool(refusal)

@@ -261,9 +261,10 @@ def test_a_custodian_without_a_memory_neither_serves_a_refused_log_nor_prevents_
     assert knowing_decided(committee, change) == set(committee.ids)
 
 
-async def go_on(scene, **how):
+async def go_on(scene, before=lambda: None, **how):
     config = scene.running.config
     await scene.running.stop()
+    before()
     jobs = Database(make_engine(config.database_url))
     made = continuing.continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True, **how)
     jobs.close()

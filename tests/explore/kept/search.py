@@ -250,7 +250,7 @@ class _Walk:
                 self.decide()
         self.check()
         contents = self.contents
-        is_warned = (missing or self.family.by_order) and self.custodian.kept.warnings()
+        is_warned = (missing or self.family.by_order) and self.custodian.kept.warnings(self.now)
         for sign in self.family.afterwards if is_warned else ():
             contents.append(sign(self.newest, self.now + 10))
             self.custodian.read(contents[-1])

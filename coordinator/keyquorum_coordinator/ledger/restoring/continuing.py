@@ -29,7 +29,7 @@ from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, encode_log_key, l
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, JobRow, ReleaseRow
 from keyquorum_coordinator.storage.rank_tables import SeatRow
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.leaves.types import Change, Continuation, JobSubmitted
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner, SignedCheckpoint, open_checkpoint
@@ -101,7 +101,7 @@ def continue_log(
         changes = [] if from_custodians else _changes(config, jobs)
         for start in range(0, len(changes), _BATCH):
             _add(log, changes[start : start + _BATCH])
-        for batch in _submissions(config, jobs):
+        for batch in _submissions(_old_leaves(config, gaps=from_custodians), jobs):
             _add(log, batch)
         _releases(log, jobs)
         size = log.size
@@ -131,7 +131,11 @@ def _last(config: CoordinatorConfig, log: LogKeys, checkpoint: bytes, *, anyway:
     """The old log's last cosigned checkpoint, as far as it is known here."""
     found = [open_checkpoint(checkpoint, log)] if checkpoint else []
     if (newest := read_newest(config.directory, log)) is not None:
-        found.append(newest)
+        try:
+            continue_from(log, newest.checkpoint, 1)
+            found.append(newest)
+        except MalformedError:  # a hostile coordinator has signed a size or root that no log can have
+            anyway = True
     last = max(found, key=lambda each: each.checkpoint.size, default=None)
     try:
         stored = open_log(config, unconfirmed=True)
@@ -197,11 +201,11 @@ def _next(origin: str) -> str:
 # -- leaves of the old log ---------------------------------------------------------------------------------------------
 
 
-def _submissions(config: CoordinatorConfig, jobs: Database) -> Iterator[list[tuple[bytes, bytes]]]:
+def _submissions(leaves: Iterator[bytes], jobs: Database) -> Iterator[list[tuple[bytes, bytes]]]:
     """The submissions of all jobs in the job database, from the leaves that the old log still has."""
     known = jobs.run_read(lambda session: set(session.scalars(select(JobRow.job_id))))
     batch = []
-    for leaf in _old_leaves(config):
+    for leaf in leaves:
         if (submitted := JobSubmitted.recognise(leaf)) is not None and submitted.job_id in known:
             batch.append((request_id(JobSubmitted.TYPE, submitted.job_id), leaf))
             # A hostile coordinator can have entered a second one, which the new log would refuse.
@@ -213,7 +217,8 @@ def _submissions(config: CoordinatorConfig, jobs: Database) -> Iterator[list[tup
         yield batch
 
 
-def _old_leaves(config: CoordinatorConfig) -> Iterator[bytes]:
+def _old_leaves(config: CoordinatorConfig, *, gaps: bool = False) -> Iterator[bytes]:
+    """With ``gaps``, unreadable bundles are left out. The admin decides that, because a store may only be away."""
     try:
         old = open_log(config, unconfirmed=True)
     except KeyquorumError:  # its stores are lost; owners can submit again
@@ -222,7 +227,16 @@ def _old_leaves(config: CoordinatorConfig) -> Iterator[bytes]:
         size = min(old.size, old.latest.checkpoint.size)
         for index in range(-(-size // TILE_WIDTH)):
             bundle = EntryBundle(index, tile_width(0, index, size))
-            yield from decode_bundle(old.tile(bundle), bundle.width)
+            try:
+                yield from decode_bundle(old.tile(bundle), bundle.width)
+            except KeyquorumError as error:
+                if not gaps:
+                    raise UnavailableError(
+                        Reason.STORAGE,
+                        f"{bundle.path} of the old log cannot be read: {error.message}",
+                        actual=error.actual,
+                        next_step="Repair the store. If these leaves are lost for good, add --from-custodians",
+                    ) from None
     finally:
         old.close()
 

@@ -1,0 +1,68 @@
+"""Promise: a hostile coordinator cannot leave a log that an honest one can neither serve nor continue."""
+
+from contextlib import closing
+
+import pytest
+
+from keyquorum_coordinator.ledger.restoring.continuing import continue_log
+from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest
+from keyquorum_coordinator.ledger.setup import open_log
+from keyquorum_coordinator.ledger.signing_key import load_log_key
+from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_core.errors import UnavailableError
+from keyquorum_core.ledger.merkle import MAX_SIZE
+from keyquorum_core.ledger.tiles import MAX_ENTRY, TILE_WIDTH, EntryBundle
+from tests.adversarial.ceremonies.test_spared_epochs import settled
+from tests.adversarial.ledger.test_continuations import GRANT, committee, withdrawal
+from tests.adversarial.promises.test_keys_as_stated import older, scene
+from tests.adversarial.transitions.test_decided_changes_stay import admins_approve_everything, continue_honestly, go_on
+from tests.support.scenes.transitions import knowing_decided, serving, vouch
+
+__all__ = ["admins_approve_everything", "committee", "older", "scene"]
+
+
+def test_no_leaf_is_decided_that_auditors_cannot_get(committee):
+    """No entry bundle can hold it, so the releases beside it could never be shown."""
+    log = committee.ledger
+    log.append(bytes(MAX_ENTRY))
+    assert not vouch(committee)
+    log.append(bytes(MAX_ENTRY + 1))
+    vouch(committee)
+    assert {node.changes.decided_size for node in committee.nodes.values()} == {log.size - 1}
+    assert not serving(committee)
+    continue_honestly(committee)
+
+
+@pytest.mark.parametrize("fault", ["an oversized leaf", "a missing bundle", "a malformed bundle"])
+async def test_a_log_with_an_unreadable_bundle_can_be_continued(scene, fault):
+    config, change = scene.running.config, withdrawal(scene.committee, ends=(GRANT,))
+    assert await settled(scene, change)
+
+    def damage():
+        log = open_log(config)
+        if fault == "an oversized leaf":
+            log.add([(b"large", bytes(MAX_ENTRY + 1))])
+        else:
+            log.add([(b"filler %d" % number, b"?") for number in range(TILE_WIDTH)])
+            log.seal()
+            bundle = config.path(config.ledger_tiles) / EntryBundle(0).path
+            bundle.unlink()
+            if fault == "a malformed bundle":
+                bundle.write_bytes(b"?")
+        log.close()
+
+        with closing(Database(make_engine(config.database_url))) as jobs, pytest.raises(UnavailableError) as caught:
+            continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True)
+        assert "--from-custodians" in caught.value.next_step
+
+    await go_on(scene, before=damage, from_custodians=True)
+    assert await settled(scene, withdrawal(scene.committee, service="other"))
+    assert knowing_decided(scene.committee, change)
+
+
+async def test_a_checkpoint_of_the_highest_size_does_not_prevent_a_continuation(scene):
+    """A custodian shows it to each later coordinator, which keeps it as the newest one."""
+    config = scene.running.config
+    signed = load_log_key(config.path(config.log_key)).sign(MAX_SIZE, bytes(32), int(scene.committee.clock()))
+    await go_on(scene, before=lambda: keep_newest(config.directory, signed))
+    assert await settled(scene, withdrawal(scene.committee, ends=(GRANT,)))
