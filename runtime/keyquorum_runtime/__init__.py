@@ -4,6 +4,7 @@
 - ``caller``: what clients and workers do alike when they call the coordinator
 - ``tls``: certificates and encrypted connections
 - ``listeners``: addresses, and listeners for HTTP
+- ``waiting``: waits for events and tasks without losing a cancellation
 - ``web``: requests to other people's HTTP servers
 - ``disk``: reads and writes files
 - ``system``: a process and its surroundings: logs, memory and systemd
