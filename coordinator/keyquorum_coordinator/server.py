@@ -12,7 +12,7 @@ import json
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from pathlib import Path
 from typing import IO
@@ -217,7 +217,7 @@ class CoordinatorServer:
             log,
             self.sequencer,
             self.fanout,
-            Recovery(log, partial(find_request_ids, self.database)),
+            Recovery(log, partial(find_request_ids, self.database), self._recovered),
             pass_on=self.witnesses.update_restored,
             on_change=self._say_health,
             keep=partial(keep_newest, config.directory),
@@ -499,6 +499,10 @@ class CoordinatorServer:
         ready["keyquorum.v1.Artifacts"] &= ARTIFACTS not in self.storage.problems
         for name, serves in ready.items():
             await self._health.set(name, states.SERVING if serves else states.NOT_SERVING)
+
+    def _recovered(self, leaves: Iterable[bytes]) -> None:
+        # In the background, because a slow custodian must not keep the ledger closed.
+        self._tasks.append(asyncio.create_task(self.changes.contents.find_lost(leaves)))
 
     def _ceremony_ended(self, leaves_work: bool) -> None:
         # The caller's answer goes first. If the process ends meanwhile, the next start does this work.

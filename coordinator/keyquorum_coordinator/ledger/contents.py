@@ -234,6 +234,14 @@ class Contents:
         _log.error("ledger.content_missing", digest=digest)
         return None
 
+    async def find_lost(self, leaves: Iterable[bytes]) -> None:
+        """Fetch the contents of recovered leaves. Teams, heirs and requests for approvals are unknown without them."""
+        for change in filter(None, map(Change.recognise, leaves)):
+            try:
+                await self.find(change.content_sha256, of_leaf=True)
+            except KeyquorumError as error:
+                _log.error("ledger.content_missing", digest=change.content_sha256, reason=str(error.reason))
+
     async def _fetch(self, digest: str, link: Link, *, of_leaf: bool) -> ChangeRow | None:
         request = pb.ReadRequest(content=digest, changes=of_leaf)
         with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):

@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from sqlalchemy import update
+from sqlalchemy import select, update
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
@@ -23,17 +23,21 @@ from keyquorum_coordinator.ledger.restoring import recovery
 from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.setup import open_log, restore_leaves
 from keyquorum_coordinator.ledger.stores.leaf_store import LeafRow
+from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_core.leaves.continuation import follow_continuation
 from keyquorum_core.ledger.replay import plan
+from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ledger.copies import FILE
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.custodian import Committee, build_committee, new_roster
 from tests.support.outside.postgres import Postgres
+from tests.support.scenes.changes import owners_change
 from tests.support.scenes.coordinator import Running, make_folder, refusal, write_roster
 from tests.support.scenes.ledger_log import all_leaves, leaf
 
@@ -378,3 +382,20 @@ def test_a_log_opens_read_only_while_it_is_unconfirmed(tmp_path: Path) -> None:
     log = open_log(make_folder(tmp_path / "coordinator", committee), unconfirmed=True)
     assert (log.size, log.gap, log.confirmed) == (0, None, False)
     log.close()
+
+
+async def test_the_changes_of_lost_leaves_come_back_without_a_request(scene: Scene) -> None:
+    await scene.stop_custodians()
+    new_roster(scene.committee, oldest_release=RELEASE)
+    write_roster(scene.config, scene.committee.roster, scene.committee.operator.identity)
+    await scene.start_custodians()
+    owner, backup = scene.committee.owner, scene.dump()
+    team = Delegations(owner=owner.name, identity=owner.identity.public)
+    content = owners_change(scene.committee, owner.identity, team)
+    async with scene.coordinator() as running:
+        await running.server.changes.enter(content)
+        await scene.add(running, 1)
+    scene.restore(backup)
+    async with scene.coordinator() as running:
+        read = running.server.database.run_read
+        await eventually(lambda: content in read(lambda session: session.scalars(select(ChangeRow.content)).all()))
