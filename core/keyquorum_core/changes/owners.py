@@ -178,11 +178,18 @@ class DataSetValue(OwnerValue):
                 marks[mark] = str(each.issued_at)
         if self.signer is not None:
             # The ledger has no grants, so the gate compares their signers with this mark.
-            inherited = set() if named is None else set(self.of(named.content).grants)
+            inherited = self._inherited(state)
             for each in self.grants:
                 if each not in inherited:
                     marks[listed_by(self.identity, each.id)] = self.signer.fingerprint
         return Effect(self.topic, change.digest, self.digest, marks)
+
+    def _inherited(self, state: State) -> set[ListedGrant]:
+        if (named := state.newest(self.topic)) is None:
+            return set()
+        before = self.of(named.content)
+        # An heir could hide grants from a removal, under another name or digest, and then move them back.
+        return set(before.grants) if (before.owner, before.digest) == (self.owner, self.digest) else set()
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,8 +226,9 @@ class ServiceValue(OwnerValue):
 
     def effect(self, change: Bulletin, state: State) -> Effect:
         if self.signer is not None:
-            before = state.newest(self.topic)
-            inherited = () if before is None else self.of(before.content).services
+            named = state.newest(self.topic)
+            before = None if named is None else self.of(named.content)
+            inherited = before.services if before is not None and before.owner == self.owner else ()
             # An heir could list what the retired key has signed since, or give a withdrawn service a later date.
             if not set(self.services).issubset(inherited):
                 raise RefusedError(Reason.UNKNOWN_OWNER, "an heir lists new services under its own identity")

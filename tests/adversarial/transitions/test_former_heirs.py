@@ -282,3 +282,50 @@ def test_operators_are_warned_before_they_take_a_name_from_its_heir(scene, caplo
     assert not warns(carol)
     scene.transfer()
     assert (warns(carol), warns(scene.bob)) == (True, False)
+
+
+@pytest.mark.parametrize("hidden", [{"owner": "other"}, {"digest": ""}], ids=["name", "digest"])
+def test_a_thief_of_the_heirs_key_brings_back_no_grant_that_it_hid_from_a_removal(scene, hidden):
+    carol, header = scene.admit("carol"), scene.recoverable
+    grant = adds_grant(scene, scene.hospital, scene.hospital)
+    topic = DataSetValue(owner="hospital", identity=scene.hospital.identity.public, name="scans", digest="").topic
+    value = DataSetValue.of(scene.node.changes.newest(topic).content)
+    scene.transfer()
+    enter(scene.committee, heirs_change(scene, scene.bob, replace(value, **hidden)))
+    own = scene.sealed(scene.heir, name="scans")
+    listing = asyncio.run(Listing.of(session_of(scene, scene.heir, own)))
+    asyncio.run(listing.remove(own, by_name=True))
+    enter(scene.committee, heirs_change(scene, scene.bob, value), scene.revocation(scene.bob))
+    scene.transfer(scene.bob, carol, name="bob", by_operators=True)
+    assert scene.uses(grant, header) is Reason.GRANT
+
+
+def test_an_heir_moves_no_service_from_a_list_of_another_name(scene):
+    """An update would not have ended it there."""
+    committee, alice, carol = scene.committee, scene.committee.owner, scene.admit("carol")
+    value, runs = alices_service(scene)
+    enter(committee, owners_change(committee, alice.identity, replace(value, owner="other")))
+    scene.transfer(alice, name="alice")
+    enter(committee, heirs_change(scene, scene.bob, value), scene.revocation(scene.bob))
+    scene.transfer(scene.bob, carol, name="bob", by_operators=True)
+    assert runs() is Reason.GRANT
+
+
+@pytest.mark.parametrize("repeated", [False, True])
+def test_a_continuation_that_loses_an_heirs_list_does_not_make_its_grant_inherited(scene, repeated):
+    inherited = adds_grant(scene, scene.hospital, scene.hospital)
+    scene.transfer()
+    before = list(scene.committee.ledger.contents)
+    scene.miss_decisions()
+    planted = adds_grant(scene, scene.bob, scene.hospital)
+    adds_grant(scene, scene.bob, scene.bob)
+    *_, (last, content) = scene.committee.ledger.contents.items()
+    scene.continues(*before, last)
+    if repeated:
+        scene.passes(5)
+        value = DataSetValue.of(content)
+        replaces = scene.node.changes.without_kept().newest(value.topic).digest
+        now = int(scene.committee.clock.now)
+        enter(scene.committee, value.signed(scene.bob.identity, scene.committee.roster, now, replaces))
+        assert not [each for each in scene.node.ledger_warnings() if "lacks" in each]
+    assert [scene.uses(each, scene.recoverable) for each in (inherited, planted)] == ["ok", Reason.GRANT]

@@ -53,7 +53,7 @@ function dropped(before, entries, owner) {
 
 /** The entries that the value before lacks, or has with other members. */
 function added(before, entries) {
-  const known = new Set((before ?? []).map((each) => sha256(canonical(each))));
+  const known = new Set(before.map((each) => sha256(canonical(each))));
   return entries.filter((each) => !known.has(sha256(canonical(each))));
 }
 
@@ -81,7 +81,8 @@ function dataSet(change, state) {
     if (time > timeIn(state, "granted", name, owner)) marks.push(mark("granted", name, owner, time));
   }
   if (body.signer) {
-    for (const each of added(before?.kept.grants, body.grants)) marks.push(mark("listed-by", each.id, owner, signer.fingerprint));
+    const inherited = before?.kept.owner === body.owner && before.means === body.digest ? before.kept.grants : [];
+    for (const each of added(inherited, body.grants)) marks.push(mark("listed-by", each.id, owner, signer.fingerprint));
   }
   if (body.digest === "" || (before && before.means !== body.digest)) marks.push(mark("replaced", body.name, owner));
   return { marks };
@@ -91,9 +92,10 @@ function service(change, state) {
   const services = is.list(is.object({ id, issued_at: is.count, not_after: is.count }), 0, 1024);
   const { body, owner } = ownerOf(change, state, { name: is.name, services });
   const before = state.get("service", body.name, owner)?.kept;
-  need(!body.signer || !added(before, body.services).length, "UNKNOWN_OWNER", "an heir lists a retired identity's service");
-  const ended = dropped(before, body.services, owner);
-  return { marks: [mark("service", body.name, owner, "", body.services), ...ended] };
+  const inherited = before?.owner === body.owner ? before.services : [];
+  need(!body.signer || !added(inherited, body.services).length, "UNKNOWN_OWNER", "an heir lists a retired identity's service");
+  const ended = dropped(before?.services, body.services, owner);
+  return { marks: [mark("service", body.name, owner, "", { owner: body.owner, services: body.services }), ...ended] };
 }
 
 function withdrawal(change, state) {
