@@ -247,17 +247,32 @@ def _committee(roster: Roster) -> object:
     return roster.quorum, [(each.id, each.jurisdiction, each.identity) for each in roster.custodians]
 
 
+def _lasting(quorum: Quorum, seconds_left: Mapping[str, int]) -> list[str]:
+    """The signers whose endorsements last at least a tenth as long as those of a deciding set.
+
+    The file ends with its first endorsement, so one liar could end it at once. But the stored endorsement of an absent
+    custodian should stay, because the key is not confirmed without it."""
+
+    def at_least(seconds: int) -> list[str]:
+        return [name for name, left in seconds_left.items() if left >= seconds]
+
+    longest = max((each for each in seconds_left.values() if is_deciding(quorum, at_least(each))), default=0)
+    return at_least(longest // 10)
+
+
 def assemble(
     roster_envelope: bytes, key_id: str, epoch: int, offers: Mapping[str, tuple[bytes, Sequence[bytes]]], now: int
 ) -> SealingKey:
-    """Joins each custodian's endorsement and public keys. Leaves out those that are invalid, have ended, or contradict
+    """Joins each custodian's endorsement and public keys. Leaves out those that are invalid, end early, or contradict
     most holders of a seed. Raises :class:`RefusedError` (``NO_QUORUM``) unless a deciding set remains."""
     roster = peek_roster(roster_envelope)
     quorum = roster.quorum_of()
     held: dict[str, dict[int, bytes]] = {}
+    seconds_left: dict[str, int] = {}
     for name, (envelope, publics) in offers.items():
         try:
-            if _verify(envelope, roster, name, key_id, epoch, _keys_digest(quorum, publics)) > now:
+            if (end := _verify(envelope, roster, name, key_id, epoch, _keys_digest(quorum, publics))) > now:
+                seconds_left[name] = max(0, min(end, roster.expires_at) - now)
                 held[name] = dict(zip(quorum.indices_of(name), publics, strict=True))
         except (KeyquorumError, ValueError):
             continue
@@ -267,12 +282,13 @@ def assemble(
         for index in range(quorum.seed_count)
     ]
     agreeing = [name for name, own in held.items() if all(keys[index] == key for index, key in own.items())]
+    signers = _lasting(quorum, {name: seconds_left[name] for name in agreeing})
     document = {
         "type": _FILE_TYPE,
         "key_id": key_id,
         "epoch": epoch,
         "roster": base64.b64encode(roster_envelope).decode(),
         "keys": [base64.b64encode(each).decode() for each in keys],
-        "endorsements": {name: base64.b64encode(offers[name][0]).decode() for name in agreeing},
+        "endorsements": {name: base64.b64encode(offers[name][0]).decode() for name in signers},
     }
     return SealingKey.open(jcs.dumps(document))

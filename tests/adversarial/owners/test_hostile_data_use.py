@@ -274,3 +274,20 @@ def test_a_custodian_that_endorses_its_own_keys_is_left_out(scene):
     assert "ch-1" not in found.signers
     del offers["de-1"]
     refused(Reason.NO_QUORUM, assemble, committee.roster_envelope, "key-1", 1, offers, gate.START)
+
+
+def test_one_custodian_cannot_end_the_sealing_key_early(scene):
+    committee, offers = scene.committee, offers_of(scene.committee)
+    keys, now, end = offers["ch-1"][1], gate.START, scene.to.not_after
+
+    def with_end(not_after):
+        about = {"cluster": "demo", "custodian": "ch-1", "key_id": "key-1", "epoch": 1, "not_after": not_after}
+        offers["ch-1"] = endorse(scene.node.keystore.identity(), committee.quorum, keys, **about), keys
+        found = assemble(committee.roster_envelope, "key-1", 1, offers, now)
+        return found.not_after, found.confirmed
+
+    assert with_end(now + 1) == (end, False)
+    assert with_end(end - 60) == (end - 60, True)
+    assert with_end(2**40) == (end, True)
+    del offers["de-1"]
+    assert with_end(now + 1) == (now + 1, False)
