@@ -183,6 +183,13 @@ def test_a_file_stays_good_until_the_custodians_keys_change(site):
     assert run(f"{PACK} --profile profile.toml".split()) == 0
 
 
+@pytest.mark.parametrize("command", [SEAL, PACK, f"{PACK} --json"], ids=["seal", "pack", "pack as JSON"])
+def test_the_owner_sees_which_key_and_epoch_the_courier_has_brought(site, command, capsys):
+    site.endorsed(site.present, site.keys)
+    assert run(f"{command} --identity alice.key.json --fingerprint {site.present.digest}".split()) == 0
+    assert "key key-1 epoch 3" in "".join(capsys.readouterr())
+
+
 def test_the_fingerprint_of_the_operators_alone_does_not_replace_the_roster(site, capsys):
     before = replace(site.old, oldest_release="")
     older = site.endorsed(before, site.stolen).operators

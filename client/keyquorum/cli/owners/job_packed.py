@@ -63,6 +63,8 @@ def pack(
     owner = unlock(key_file, "owner", None, output.passphrase_source(passphrase_file))
     with bars() as report:
         job = packed.pack(found, out, key, owner, end, report, job_key)
+    # The fingerprint covers only the roster. The courier could bring the file of another key, or of a retired epoch.
+    output.note(f"wrote {out}: key {key.key_id} epoch {key.epoch}")
     output.emit({"job_id": job, "output": str(out)}) if as_json else output.line(job)
 
 
