@@ -5,6 +5,7 @@ import asyncio
 import secrets
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -12,6 +13,7 @@ from keyquorum.admin.transfers import _warn_of_lost_name
 from keyquorum.cluster.heirs import require_own
 from keyquorum.data.listing import Listing
 from keyquorum.data.small.epochs import Epochs
+from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum_core.changes.owners import (
     CipherValue,
     DataSetValue,
@@ -329,3 +331,23 @@ def test_a_continuation_that_loses_an_heirs_list_does_not_make_its_grant_inherit
         enter(scene.committee, value.signed(scene.bob.identity, scene.committee.roster, now, replaces))
         assert not [each for each in scene.node.ledger_warnings() if "lacks" in each]
     assert [scene.uses(each, scene.recoverable) for each in (inherited, planted)] == ["ok", Reason.GRANT]
+
+
+def test_an_heirs_approval_names_the_grant_that_it_has_listed(scene, monkeypatch):
+    """A revocation of another id would end nothing."""
+    scene.transfer()
+    header, alice = scene.header, scene.committee.owner.identity.public
+    review = MagicMock(digest="read", data_sha256=header.digest)
+    review.__enter__.return_value = review
+    review.manifest = peek_request(gate.signed(scene.committee)).document
+    review.request = Mock(id="ab" * 16, sender="alice", sender_identity=alice, issued_at=gate.START)
+    review.terms = Mock(not_after=gate.START + 9999, outputs={}, runs=1, review_outputs=False)
+    session = session_of(scene, scene.heir, header)
+    session.connection("owner").sealing = Mock()
+    methods = ReviewMethods(session)
+    monkeypatch.setattr(methods, "grant_review", AsyncMock(return_value=review))
+    monkeypatch.setattr(methods, "_decide", AsyncMock())
+    monkeypatch.setattr(methods._grants, "grants", AsyncMock(return_value=[]))
+    approved = asyncio.run(methods.grant_approve(review.request.id, "read"))
+    listed = asyncio.run(asyncio.run(Listing.of(session)).grants_to(header.digest, "alice"))
+    assert [each.id for each in listed] == [approved.answer]

@@ -215,8 +215,8 @@ class ReviewMethods:
                 review_outputs=me.recipient.public if terms.review_outputs or review_outputs else b"",
                 listed=bool(self._session.profile.roster.cluster_id),
             )
-            await self._grants.add_grant(await find_data(self._session, review.data_sha256), granted)
-            answer = granted.id
+            # An heir's grant also names its signer, so it has another id.
+            answer = (await self._grants.add_grant(await find_data(self._session, review.data_sha256), granted)).id
             await self._decide(item_id, request.digest, request.sender, request.sender_hpke, True, answer.encode())
         elif review.lock is not None:
             share = review.lock.shares(me.identity.public, me.recipient)[review.sender]
