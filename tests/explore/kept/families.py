@@ -141,7 +141,9 @@ def _rights(at) -> Rights:
 
 def _grant(grant_id, digest, *, listed=True, issued_at=NOW):
     about = SimpleNamespace(owner="alice", owner_identity=ALICE, name="cohort")
-    grant = SimpleNamespace(id=grant_id * 16, to="bob", issued_at=issued_at, not_after=END, listed=listed, runs=0)
+    grant = SimpleNamespace(
+        signer=None, id=grant_id * 16, to="bob", issued_at=issued_at, not_after=END, listed=listed, runs=0
+    )
     grant._refusal = partial(Grant._refusal, grant)
     grant.require_in_force = partial(Grant.require_in_force, grant)
     return lambda at: _rights(at).require_grant(SimpleNamespace(description=about, digest=digest * 32), grant, NOW)
