@@ -291,7 +291,7 @@ async def unpadded(envelope: bytes) -> bytes:
 def _row(content: bytes, now: int) -> ChangeRow:
     named = name_of(content)
     kind = named.topic.kind
-    # A bulletin can claim this kind. Whoever reads the stored rosters would fail at it.
+    # A bulletin can claim this kind. Reading the stored rosters would then fail.
     if kind == ROSTER.kind:
         peek_roster(content)
     if kind == EPOCH:  # owners' notices share this topic with the erasure

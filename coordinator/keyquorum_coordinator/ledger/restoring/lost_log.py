@@ -124,7 +124,7 @@ class _Reading:
             if change is None:
                 return False
             is_new = change.content_sha256 not in self._seen
-            # A liar could name one stored content for ever.
+            # A liar could repeat one stored content endlessly.
             if limited and not is_new:
                 self._repeats += 1
                 self._contents.count_repeats(self._link.id, self._repeats)
