@@ -7,7 +7,16 @@ no list, and count until something ends them.
 from __future__ import annotations
 
 from keyquorum_core.changes.delegations import not_a_sealer, sealer
-from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended, granted, listed_by, replaced, withdrawn
+from keyquorum_core.changes.owners import (
+    DataSetValue,
+    ListedGrant,
+    ServiceValue,
+    ended,
+    granted,
+    listed_by,
+    replaced,
+    withdrawn,
+)
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -46,6 +55,10 @@ class Rights:
         if any(each.means != header.digest for each in values):
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
         if values and all(grant.id in DataSetValue.of(each.content).ids_for(about.owner) for each in values):
+            entry = ListedGrant.of(grant)
+            # A giver could list its grant with false members, so that its heir's narrower grant would not replace it.
+            if any(entry not in DataSetValue.of(each.content).grants for each in values):
+                raise _not_listed(what, about.owner)
             signer = grant.signer or about.owner_identity
             heirs = self._changes.restricting(listed_by(about.owner_identity, grant.id))
             # An heir could list a retired key's grant, which would outlast its own revocation or its loss of the name.

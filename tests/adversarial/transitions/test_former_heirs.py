@@ -351,3 +351,16 @@ def test_an_heirs_approval_names_the_grant_that_it_has_listed(scene, monkeypatch
     approved = asyncio.run(methods.grant_approve(review.request.id, "read"))
     listed = asyncio.run(asyncio.run(Listing.of(session)).grants_to(header.digest, "alice"))
     assert [each.id for each in listed] == [approved.answer]
+
+
+@pytest.mark.parametrize("false", [{}, {"to": "nobody"}, {"regions": ("jp",)}], ids=["true", "grantee", "region"])
+def test_a_false_entry_hides_no_grant_from_the_heirs_narrower_one(scene, false):
+    header, giver, to = scene.header, scene.hospital.identity, scene.committee.owner.identity.public.fingerprint
+    wide = Grant(header.digest, "alice", gate.START, gate.START + 9999, "ab" * 16, to_identity=to, listed=True)
+    grants = (replace(ListedGrant.of(wide), **false),)
+    value = DataSetValue(owner="hospital", identity=giver.public, name="cohort", digest=header.digest, grants=grants)
+    enter(scene.committee, heirs_change(scene, scene.hospital, value))
+    scene.transfer()
+    listing = asyncio.run(Listing.of(session_of(scene, scene.heir, header)))
+    asyncio.run(listing.grant(header, replace(wide, runs=1, regions=("eu",), signer=scene.bob.identity.public)))
+    assert scene.uses(wide.sign(giver)) is (Reason.GRANT if false else Reason.REVOKED)

@@ -144,6 +144,7 @@ def _grant(grant_id, digest, *, listed=True, issued_at=NOW):
     grant = SimpleNamespace(
         signer=None, id=grant_id * 16, to="bob", issued_at=issued_at, not_after=END, listed=listed, runs=0
     )
+    grant.entrypoint_sha256, grant.regions = "", ()
     grant._refusal = partial(Grant._refusal, grant)
     grant.require_in_force = partial(Grant.require_in_force, grant)
     return lambda at: _rights(at).require_grant(SimpleNamespace(description=about, digest=digest * 32), grant, NOW)
