@@ -33,13 +33,14 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 
 __all__ = ["Listing", "require_meant", "revocation_report"]
 
 _ATTEMPTS: Final = 12
+_LAST_DATE: Final = MAX_INTEGER - PATIENCE
 _WHEN_DECIDED: Final = "Repeat the command when the missing custodians are back. Until then, the rights may go on."
 _LOG = logging.getLogger("keyquorum")
 _Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue, Delegations)
@@ -266,7 +267,9 @@ class Listing:
         listed = self._value(empty, await self._changes.read([empty.topic], contents=True)).services
         # A service can be dated ahead of this machine's clock.
         if (latest := max((each.issued_at for each in listed), default=0)) > now:
-            await self._withdraw(report, value, latest, what)
+            # A giver or a thief could list a service with a later date than a withdrawal can have.
+            beyond = tuple(sorted({each.id for each in listed if each.issued_at > _LAST_DATE}))
+            await self._withdraw(report, replace(value, ends=beyond), min(latest, _LAST_DATE), what)
         return bool(listed)
 
     # -- small secrets -------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ import pytest
 
 from keyquorum.admin.transfers import _warn_of_lost_name
 from keyquorum.cluster.heirs import require_own
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import Listing, revocation_report
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum_core.changes.owners import (
@@ -364,3 +364,18 @@ def test_a_false_entry_hides_no_grant_from_the_heirs_narrower_one(scene, false):
     listing = asyncio.run(Listing.of(session_of(scene, scene.heir, header)))
     asyncio.run(listing.grant(header, replace(wide, runs=1, regions=("eu",), signer=scene.bob.identity.public)))
     assert scene.uses(wide.sign(giver)) is (Reason.GRANT if false else Reason.REVOKED)
+
+
+@pytest.mark.parametrize("date", [2**53 - 601, 2**53 - 600, 2**53 - 1])
+def test_no_date_keeps_a_service_from_a_revocation_by_name(scene, date):
+    """The coordinator hides the service's id."""
+    committee, alice = scene.committee, scene.committee.owner
+    value, runs = alices_service(scene)
+    value = replace(value, services=(replace(value.services[0], issued_at=date),))
+    enter(committee, owners_change(committee, alice.identity, value))
+    scene.transfer(alice, name="alice")
+    assert runs() == "ok"
+    listing = asyncio.run(Listing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
+    with revocation_report() as report:
+        asyncio.run(listing.end_services(report, "model"))
+    assert runs() is Reason.REVOKED
