@@ -60,7 +60,8 @@ async def slow_custodian(drill: Rehearsal) -> None:
     victim = drill.someone()
     delay = round(drill.tools.deadline * 500)
     await drill.inject(victim, "slow", delay_ms=delay)
-    found = await drill.probe()
+    # The delay takes half of the deadline. One stall of a disk or network can take the other half.
+    found = await drill.until(lambda each: victim in each.served, 2 * drill.tools.deadline)
     slowest = drill.tools.fanout.ranked()[-1].id
     if slowest == victim:
         drill.detected("from now on it is asked last", victim)
