@@ -7,7 +7,7 @@ from typing import Final, TextIO
 
 from keyquorum_core.errors import printable
 
-__all__ = ["folded"]
+__all__ = ["folded", "folded_to"]
 
 _CONTINUED: Final = "    | "
 
@@ -20,6 +20,11 @@ def folded(line: str, stream: TextIO) -> str:
         columns = os.get_terminal_size(stream.fileno()).columns
     except (OSError, ValueError):
         columns = 0
+    return folded_to(line, columns)
+
+
+def folded_to(line: str, columns: int) -> str:
+    """As :func:`folded`, for a known width. A width of 0 has no limit."""
     rows: list[str] = []
     for part in printable(line).replace("\t", " ").split("\n"):
         start = 0

@@ -51,7 +51,7 @@ def command(site, capsys, *words):
     """The exit status, and the output in one line."""
     capsys.readouterr()
     status = run([*words, "--profile", str(site.layout.profile)])
-    return status, " ".join(capsys.readouterr().out.split())
+    return status, " ".join(capsys.readouterr().out.replace("\n    | ", " ").split())
 
 
 def stored(client):

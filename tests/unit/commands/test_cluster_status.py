@@ -468,6 +468,19 @@ async def test_what_several_custodians_say_is_shown_once(world: World, tmp_path:
     ]
 
 
+@pytest.mark.parametrize("filler", ["word ", "x", "漢", "\u2800"])
+async def test_no_quoted_text_begins_a_row(world: World, tmp_path: Path, filler: str) -> None:
+    async with cluster(world, tmp_path) as (_, client):
+        status = await client.status()
+    text = filler * 150 + " zz-1 ZZ serving"
+    status = replace(status, findings=(Finding(False, "demo", text),), version=text, worker_counts={text: 1})
+    for width in (40, 80, 140):
+        for parts, count in ((view(status), 3), (away(status, UnavailableError(Reason.UNAVAILABLE, text), 1), 4)):
+            shown = io.StringIO()
+            Console(file=shown, width=width).print(parts)
+            assert [row[:6] for row in shown.getvalue().splitlines() if "zz-1" in row] == ["    | "] * count
+
+
 async def test_the_order_of_its_signatures_makes_no_other_roster(world: World, tmp_path: Path) -> None:
     def change(message: pb.ClusterStatusResponse) -> None:
         envelope = json.loads(message.roster)

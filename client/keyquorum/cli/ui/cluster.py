@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import groupby
 
 from rich import box
-from rich.console import Group, RenderableType
+from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.table import Table
 from rich.text import Text
 
@@ -16,6 +16,7 @@ from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_runtime.outlook.prospects import Prospect
+from keyquorum_runtime.terminal.folding import folded_to
 from keyquorum_runtime.timestamps import span, utc
 
 __all__ = ["away", "view"]
@@ -37,13 +38,31 @@ _SOURCES = (
 
 def view(status: ClusterStatus, *, everything: bool = False) -> RenderableType:
     """The complete status. With ``everything``, each prospect has a row of its own."""
-    return Group(*_parts(status, everything=everything))
+    return _group(*_parts(status, everything=everything))
 
 
 def away(status: ClusterStatus, error: KeyquorumError, since: int) -> RenderableType:
     """The last known status, below a message that it cannot be updated."""
     news = Text(f"no new status since {utc(since)} UTC: {_inline(error.message)}", style="bold red")
-    return Group(news, Text("trying again; this is the last known status:", style="red"), *_parts(status))
+    return _group(news, Text("trying again; this is the last known status:", style="red"), *_parts(status))
+
+
+def _group(*parts: RenderableType) -> Group:
+    # Where a line wraps, the text of the coordinator or a custodian could look like a row of a table.
+    return Group(*(_Folded(each) if isinstance(each, Text) else each for each in parts))
+
+
+@dataclass(frozen=True, slots=True)
+class _Folded:
+    """A line whose further rows begin with a bar. They have only the style of the whole line."""
+
+    line: Text
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        first, *others = folded_to(self.line.plain, options.max_width).split("\n")
+        for row in (self.line[: len(first)], *(Text(each, self.line.style) for each in others)):
+            row.rstrip()
+            yield row
 
 
 def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[RenderableType]:
@@ -100,7 +119,7 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
         lead = "Some" if status.verified else "The roster names no oldest release, so some"
         yield Text(f"{lead} promises do not hold yet:", style="yellow")
         yield from (Text(f"  {each}") for each in status.not_promised)
-    yield Text(_SIGNED if status.verified else _SOURCES, style="dim")
+    yield Group(Text(_SIGNED if status.verified else _SOURCES, style="dim"))  # no bars: it quotes no one
 
 
 def _merged(status: ClusterStatus) -> Iterator[Finding]:
