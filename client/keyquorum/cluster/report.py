@@ -21,7 +21,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
-__all__ = ["Needs", "Part", "Report", "in_words", "newest_outcome", "not_known", "weakest"]
+__all__ = ["Needs", "Part", "Report", "in_words", "left_open", "newest_outcome", "not_known", "weakest"]
 
 _LOG = logging.getLogger("keyquorum")
 _STRENGTH: Final = (Outcome.FAILED, Outcome.UNKNOWN, Outcome.DECIDED, Outcome.IN_FORCE)
@@ -163,10 +163,7 @@ class Report:
 
     def _left_open(self) -> str:
         # A stale quorum could hide a change. Where the command has entered nothing, no date ends that one.
-        if not (as_of := min((each.as_of for each in self._unchanged if each.as_of), default=0)):
-            return ""
-        date = f"{utc(min(as_of, LAST_SECOND))} UTC"
-        return f". This does not cover a change that was decided after {date}: repeat the command when all answer"
+        return left_open(weakest(*self._unchanged)) if self._unchanged else ""
 
     def _add(self, part: Part, topic: Topic | None) -> Part:
         self._parts[object() if topic is None else topic.tag] = part
@@ -201,6 +198,14 @@ def newest_outcome(statements: Statements, digest: str, *, restricts: bool = Fal
 def not_known(who: str, why: str) -> Confirmation:
     """The outcome of a change about which there are no statements."""
     return Confirmation(Outcome.UNKNOWN, {who: why})
+
+
+def left_open(found: Confirmation) -> str:
+    """What follows :func:`in_words` if the command has only read the change. Empty if the outcome has no date."""
+    if not found.as_of:
+        return ""
+    date = f"{utc(min(found.as_of, LAST_SECOND))} UTC"
+    return f". This does not cover a change that was decided after {date}: repeat the command when all answer"
 
 
 def in_words(found: Confirmation) -> str:

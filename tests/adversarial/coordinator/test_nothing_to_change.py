@@ -1,13 +1,14 @@
 """A command that finds nothing to change proves that too (G9), while the coordinator withholds changes."""
 
 import asyncio
+import json
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
 from keyquorum.admin.operators import revocations
-from keyquorum.cli.operators import cluster_plan
+from keyquorum.cli.operators import cluster_plan, inbox
 from keyquorum.cluster.changes import Reading
 from keyquorum.data.listing import Listing, revocation_report
 from keyquorum.jobs.services import methods as services
@@ -238,6 +239,21 @@ def test_a_plan_says_if_only_a_stale_quorum_shows_what_does_not_differ(coordinat
         f"may not be the version in force. Not stated by: {ahead}. No later one was decided before {utc(found.as_of)}"
     )
     assert said in capsys.readouterr().err
+
+
+def test_the_list_of_all_documents_says_how_old_a_stale_quorum_can_be(coordinator, capsys, monkeypatch, tmp_path):
+    digest = name_of(revoke_and_lift(coordinator)).digest
+    found = ask(coordinator.committee, [Topic("revocations")], [digest], coordinator.names).confirmation_as_newest(
+        digest
+    )
+    item = Mock(digest=digest, state="complete", signed_by=["olga"], missing=0, refusals=[], as_dict=dict)
+    opened = MagicMock()
+    opened.__enter__.return_value = Mock(items=lambda _: [item], outcomes=lambda *_: {digest: found}, words="")
+    monkeypatch.setattr(inbox, "inbox_of", lambda *_: opened)
+    inbox.sign(everything=True, profile=str(tmp_path / "profile.toml"))
+    assert f"does not cover a change that was decided after {utc(found.as_of)}" in capsys.readouterr().out
+    inbox.sign(everything=True, profile=str(tmp_path / "profile.toml"), as_json=True)
+    assert json.loads(capsys.readouterr().out)["items"][0]["as_of"] == found.as_of
 
 
 def test_an_inherited_data_set_is_part_of_what_a_removal_reports(coordinator):

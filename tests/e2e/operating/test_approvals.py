@@ -124,6 +124,15 @@ def test_a_period_with_the_commands(people, guarded, capsys, monkeypatch):
     own = running.layout.profile, running.layout.owner_passphrase.read_text()
     digest = command(*own, f"approval ask --to hospital --key {KEY} --classification research --reason audit").strip()
     assert f"+ EVERY release of key {KEY}, classification research" in command(approver, PASSPHRASE, "sign")
+    # The request is shown before the key is unlocked.
+    monkeypatch.setenv("KEYQUORUM_PASSPHRASE", "wrong")
+    assert run(["sign", digest, "--profile", str(approver)]) == 1
+    assert "passphrase" in capsys.readouterr().err.partition(f"+ EVERY release of key {KEY}")[2]
+    with monkeypatch.context() as hidden:  # the coordinator sends it only when it is to be signed
+        hidden.setenv("KEYQUORUM_PASSPHRASE", PASSPHRASE)
+        hidden.setattr("keyquorum.sync.Client.approvals", lambda _: ())
+        assert run(["sign", digest, "--profile", str(approver)]) == 1
+        assert "there is no such request" in capsys.readouterr().err
     refused(derive, alice)
     assert "Approved by: hospital." in command(approver, PASSPHRASE, f"sign {digest}")
     derive(alice)

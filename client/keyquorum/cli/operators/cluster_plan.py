@@ -11,7 +11,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.operators.inbox import ProfileOption, facts_of, inbox_of, outcomes_of, show_changes, show_state
+from keyquorum.cli.operators.inbox import (
+    ProfileOption,
+    facts_of,
+    inbox_of,
+    outcome_facts,
+    outcomes_of,
+    show_changes,
+    show_state,
+)
 from keyquorum.cli.operators.roster import warn_of_older_nodes
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.durations import duration
@@ -136,8 +144,7 @@ class _Plan:
         facts = {"consequences": [each.as_dict() for each in self.consequences], "then": list(map(str, self.steps))}
         if (found := self.unchanged) is None:
             return dict(facts)
-        unchanged = {"outcome": str(found.outcome), "not_in_force_at": dict(found.missing), "as_of": found.as_of}
-        return {**facts, "unchanged": unchanged}
+        return {**facts, "unchanged": outcome_facts(found)}
 
 
 def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:

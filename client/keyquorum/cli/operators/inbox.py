@@ -19,7 +19,17 @@ if TYPE_CHECKING:
     from keyquorum.admin.inbox import Inbox, Item
     from keyquorum_core.changes.agreement import Confirmation
 
-__all__ = ["ProfileOption", "facts_of", "inbox_of", "join", "outcomes_of", "show_changes", "show_state", "sign"]
+__all__ = [
+    "ProfileOption",
+    "facts_of",
+    "inbox_of",
+    "join",
+    "outcome_facts",
+    "outcomes_of",
+    "show_changes",
+    "show_state",
+    "sign",
+]
 
 _DECISION_SECONDS = 10
 
@@ -184,7 +194,7 @@ def sign(
         for item in items:
             if ask or (not digests and item.state != "complete"):
                 show_changes(item.title, item.digest, (*item.changes, *item.effects))
-            show_state(item, outcomes)
+            show_state(item, outcomes, unchanged=everything)
             if ask:
                 _ask(inbox, item)
             if ask and file is None and item is items[-1]:  # new operators sign the bulletins after their roster
@@ -264,20 +274,26 @@ def outcomes_of(inbox: Inbox, items: list[Item], *, wait: bool = True) -> dict[s
 
 def facts_of(item: Item, outcomes: dict[str, Confirmation]) -> dict[str, object]:
     found = outcomes.get(item.digest)
-    return item.as_dict() | ({"outcome": str(found.outcome), "not_in_force_at": dict(found.missing)} if found else {})
+    return item.as_dict() | (outcome_facts(found) if found else {})
 
 
-def show_state(item: Item, outcomes: dict[str, Confirmation]) -> None:
+def outcome_facts(found: Confirmation) -> dict[str, object]:
+    return {"outcome": str(found.outcome), "not_in_force_at": dict(found.missing), "as_of": found.as_of}
+
+
+def show_state(item: Item, outcomes: dict[str, Confirmation], *, unchanged: bool = False) -> None:
     signed = "NOT VERIFIED until you type its words" if item.needs_words else f"Signed by {', '.join(item.signed_by)}"
     output.line(
         f"{item.title}: {item.state}. {signed}." + (f" Signatures missing: {item.missing}." * bool(item.missing))
     )
     if item.digest in outcomes:
-        from keyquorum.cluster.report import Needs, in_words
+        from keyquorum.cluster.report import Needs, in_words, left_open
         from keyquorum_core.changes.agreement import HELD_BACK
 
         again = " Ask again with `keyquorum sign --all`." * (not Needs.DECISION.is_met_by(outcomes[item.digest]))
-        output.detail(f"  It {in_words(outcomes[item.digest])}.{again}")
+        # A stale quorum could hide a later version.
+        caveat = left_open(outcomes[item.digest]) if unchanged else ""
+        output.detail(f"  It {in_words(outcomes[item.digest])}{caveat}.{again}")
         if names := sorted(name for name, why in outcomes[item.digest].missing.items() if why == HELD_BACK):
             output.line(f"  The admins of {', '.join(names)} run: keyquorum-custodian review --dir DIR")
     for each in item.refusals:

@@ -71,13 +71,15 @@ def decide(
 ) -> None:
     """Decide the requests with these digests. Without any, show those that wait, and ask if ``asks``."""
     with output.client_of(profile, passphrase_file) as client:
+        if digests and refuse is None and not as_json:
+            _show_first(client.approvals(), digests)
         found = [client.approve(each, refuse=refuse) for each in digests]
         found = found or [each for each in client.approvals() if everything or each.state == "waiting"]
         if as_json:
             output.emit({"items": [each.as_dict() for each in found]})
             return
         for each in found:
-            _show(each)
+            _show(each, changes=not digests or refuse is not None)
             answer = "" if asks and not digests and not everything else "skip"
             while answer not in ("sign", "refuse", "skip"):
                 answer = typer.prompt("sign, refuse or skip?", "skip", err=True)
@@ -90,10 +92,26 @@ def decide(
             output.note("Nothing was signed. To approve a request without a question: keyquorum sign DIGEST")
 
 
-def _show(record: ApprovalRecord) -> None:
+def _show_first(records: Sequence[ApprovalRecord], digests: Sequence[str]) -> None:
+    """Shows the requests before the prompt for the passphrase. Scripts read standard output."""
+    from keyquorum.jobs.approvals.requests import no_such_request
+    from keyquorum_core.encoding.names import SHA256_HEX, check
+
+    listed = {each.digest: each for each in records}
+    for digest in digests:
+        check(SHA256_HEX, digest, "digest of the request")
+        # The coordinator could hide a request from this list, and send it when it is to be signed.
+        if digest not in listed:
+            raise no_such_request()
+        output.note(f"\n{listed[digest].title}  {digest}")
+        for each in listed[digest].changes:
+            output.detail(each, err=True)
+
+
+def _show(record: ApprovalRecord, *, changes: bool = True) -> None:
     output.line("")
     output.line(f"{record.title}  {record.digest}")
-    for each in record.changes:
+    for each in record.changes if changes else ():
         output.detail(each)
     _show_state(record)
 

@@ -14,7 +14,7 @@ from keyquorum.cluster.arguments import JobId, Time, job_id_of, unix_time, words
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
-from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, open_request
+from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, no_such_request, open_request
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.methods import JobMethods
 from keyquorum_core.changes.approvals import (
@@ -105,8 +105,7 @@ class ApprovalMethods:
         value = Approval(owner=name, identity=me.identity.public, request=digest, refusal=refuse or "")
         if refuse is None:
             if opened is None:
-                step = "`keyquorum approval list` shows the requests and their digests."
-                raise StateError(Reason.NOT_FOUND, "there is no such request, or it has ended", next_step=step)
+                raise no_such_request()
             request = opened.request
             if name in (request.owner, request.delegate):
                 step = f"Ask {', '.join(request.to)}."

@@ -13,12 +13,12 @@ from keyquorum_core.changes.owners import open_owners
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.encoding.members import write_given, write_members
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.release.key_request import KeyRequest, parse_request
 from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
-__all__ = ["ApprovalRecord", "Opened", "open_request"]
+__all__ = ["ApprovalRecord", "Opened", "no_such_request", "open_request"]
 
 _IN_WORDS: Final = frozenset({"data", "delegate", "egress", "sealed_key"})
 """The options of a job that have lines of their own. All others are shown as they are."""
@@ -164,3 +164,9 @@ def _workload_lines(delegate: Delegate | None) -> tuple[str, ...]:
     if delegate is None or not delegate.issuer:
         return ()
     return (f"  The asker is no person, but a workload with a token of issuer {delegate.issuer}.",)
+
+
+def no_such_request() -> StateError:
+    """The error for a digest whose request the coordinator does not show."""
+    step = "`keyquorum approval list` shows the requests and their digests."
+    return StateError(Reason.NOT_FOUND, "there is no such request, or it has ended", next_step=step)
