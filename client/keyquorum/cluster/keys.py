@@ -50,6 +50,7 @@ __all__ = [
     "may_be_older",
     "open_certificate",
     "record",
+    "require_real",
 ]
 
 _KEPT = 64
@@ -338,14 +339,8 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
         return profile.quorum.is_qualified([name for name, each in statements.current.items() if holds(each)])
 
     entered = statements.newest(key_topic(found.key_id)).digest
-    claimed, current = _claimed(found), statements.current
-    real = in_ledger = claimed.is_decided(current, profile.quorum)
-    imported = ""
-    if not in_ledger and may_be_older(found, profile):
-        imported = imported_newest(statements, found.key_id)
-        # A quorum of an earlier roster could invent a whole key.
-        has_key = bool(entered or imported) or any(each.keys.get(found.key_id) for each in current.values())
-        real = has_key and claimed.is_uncontested(current, profile.quorum)
+    claimed = _claimed(found)
+    imported = require_real(claimed, statements, profile.quorum, may_be_older=may_be_older(found, profile))
     if entered:
         # A number would not do: a custodian that is behind cannot object to an invented certificate with that number.
         is_newest = entered == claimed.digest
@@ -353,14 +348,6 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
         is_newest = imported == claimed.held
     else:
         is_newest = quorum_says(lambda each: each.keys.get(found.key_id) in ("", claimed.held))
-    # A quorum of an earlier roster could invent a certificate, and a coordinator could keep one out of the ledger.
-    if not real:
-        raise RefusedError(
-            Reason.EPOCH,
-            f"no quorum of custodians confirms epoch {found.epoch} of key {found.key_id}",
-            expected=profile.quorum.words(),
-            next_step="Try again. `keyquorum cluster status` shows the epochs that custodians hold.",
-        )
     tag, key_tag = epoch_topic(found.key_id, found.epoch).tag, key_topic(found.key_id).tag
     erased = quorum_says(lambda each: _has_erased(each.topic(tag)))
     # The ledger does not know of erasures from before its say. The coordinator could invent one, to keep stolen seeds.
@@ -374,6 +361,29 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     if not quorum_says(lambda each: each.topic(tag).newest_means != ERASED):
         newest = UNCONFIRMED
     return replace(found, state=newest if is_newest else "retired"), is_newest
+
+
+def require_real(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum, *, may_be_older: bool) -> str:
+    """Raise ``EPOCH`` or ``NO_QUORUM`` unless the present ``quorum`` confirms an epoch's certificate.
+
+    Returns :func:`imported_newest` for an epoch from before the ledger's say, and otherwise an empty string.
+    """
+    current, key_id = statements.current, claimed.key_id
+    real, imported = claimed.is_decided(current, quorum), ""
+    if not real and may_be_older:
+        entered, imported = statements.newest(key_topic(key_id)).digest, imported_newest(statements, key_id)
+        # A quorum of an earlier roster could invent a whole key.
+        has_key = bool(entered or imported) or any(each.keys.get(key_id) for each in current.values())
+        real = has_key and claimed.is_uncontested(current, quorum)
+    # A quorum of an earlier roster could invent a certificate, and a coordinator could keep one out of the ledger.
+    if not real:
+        raise RefusedError(
+            Reason.EPOCH,
+            f"no quorum of custodians confirms epoch {claimed.epoch} of key {key_id}",
+            expected=quorum.words(),
+            next_step="Try again. `keyquorum cluster status` shows the epochs that custodians hold.",
+        )
+    return imported
 
 
 def _has_erased(state: TopicState) -> bool:

@@ -239,7 +239,8 @@ class JobMethods:
         """Wait until a packed job ends, and save its encrypted result for ``keyquorum job unpack``."""
         job, connection = job_id_of(job_id), self._session.connection("owner")
         await self.wait(job, timeout=timeout, progress=progress)
-        await packed.fetch_packed(connection, job, await self._outcome(connection, job), Path(out), progress or silent)
+        outcome = await self._outcome(connection, job)
+        await packed.fetch_packed(connection, self._session.profile, job, outcome, Path(out), progress or silent)
 
     async def _hand_in(
         self,

@@ -29,6 +29,7 @@ __all__ = [
     "open_successor",
     "own_signatures",
     "read_successor",
+    "rosters_before",
     "signed_by",
 ]
 
@@ -199,10 +200,12 @@ def earlier_rosters(current: Roster, envelopes: Sequence[bytes]) -> dict[str, Ro
     """Finds the rosters before ``current`` in ``envelopes``, which may be in any order. Returns them by digest. Their
     signatures need no check, because each later roster names the digest of the previous one. Other rosters are left
     out. Raises :class:`MalformedError`."""
-    payloads = {
-        hashlib.sha256(payload).hexdigest(): payload
-        for payload in (peek_roster_payload(each, "earlier roster") for each in envelopes)
-    }
+    return rosters_before(current, [peek_roster_payload(each, "earlier roster") for each in envelopes])
+
+
+def rosters_before(current: Roster, offered: Sequence[bytes]) -> dict[str, Roster]:
+    """As :func:`earlier_rosters`, for the payloads of rosters."""
+    payloads = {hashlib.sha256(each).hexdigest(): each for each in offered}
     out: dict[str, Roster] = {}
     expected = current.previous
     while expected in payloads:

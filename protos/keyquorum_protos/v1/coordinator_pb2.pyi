@@ -1933,6 +1933,7 @@ class Outcome(_message.Message):
     DECISIONS_FIELD_NUMBER: _builtins.int
     RANKS_FIELD_NUMBER: _builtins.int
     ARTIFACTS_FIELD_NUMBER: _builtins.int
+    COMMITTEE_FIELD_NUMBER: _builtins.int
     leaf: _builtins.bytes
     """The release to the worker that signed the statement."""
     evidence: _builtins.bytes
@@ -1957,6 +1958,10 @@ class Outcome(_message.Message):
     def artifacts(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """By kind. The caller downloads those that are missing."""
 
+    @_builtins.property
+    def committee(self) -> Global___EarlierCommittee:
+        """Only in the file that `job fetch` writes. The coordinator does not send it."""
+
     def __init__(
         self,
         *,
@@ -1969,14 +1974,68 @@ class Outcome(_message.Message):
         decisions: _abc.Iterable[_builtins.bytes] | None = ...,
         ranks: _abc.Iterable[Global___Outcome] | None = ...,
         artifacts: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        committee: Global___EarlierCommittee | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["committee", b"committee", "job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["artifacts", b"artifacts", "decisions", b"decisions", "evidence", b"evidence", "job", b"job", "leaf", b"leaf", "leaf_proof", b"leaf_proof", "ranks", b"ranks", "receipts", b"receipts", "statement", b"statement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["artifacts", b"artifacts", "committee", b"committee", "decisions", b"decisions", "evidence", b"evidence", "job", b"job", "leaf", b"leaf", "leaf_proof", b"leaf_proof", "ranks", b"ranks", "receipts", b"receipts", "statement", b"statement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Outcome: _TypeAlias = Outcome  # noqa: Y015
+
+@_typing.final
+class EarlierCommittee(_message.Message):
+    """Shows that other custodians than the present ones have made a job's epoch (docs/spec/result.md)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class StatementsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    CERTIFICATE_FIELD_NUMBER: _builtins.int
+    ROSTERS_FIELD_NUMBER: _builtins.int
+    STATEMENTS_FIELD_NUMBER: _builtins.int
+    certificate: _builtins.bytes
+    @_builtins.property
+    def rosters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The payloads of the rosters from the certificate's to the present one, in any order."""
+
+    @_builtins.property
+    def statements(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
+        """By custodian of the present roster."""
+
+    def __init__(
+        self,
+        *,
+        certificate: _builtins.bytes = ...,
+        rosters: _abc.Iterable[_builtins.bytes] | None = ...,
+        statements: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "rosters", b"rosters", "statements", b"statements"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EarlierCommittee: _TypeAlias = EarlierCommittee  # noqa: Y015
 
 @_typing.final
 class Receipt(_message.Message):

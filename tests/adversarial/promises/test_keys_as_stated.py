@@ -25,6 +25,7 @@ from keyquorum.cluster.keys import fetch_epochs, record
 from keyquorum.cluster.profile import load_profile
 from keyquorum.console.views import Views
 from keyquorum.data.key_requests import derive
+from keyquorum.jobs.packed.committee import fetch_committee, open_committee
 from keyquorum_coordinator.api.messages import ceremony_event
 from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
 from keyquorum_coordinator.ceremonies.maintenance import Tending
@@ -42,6 +43,7 @@ from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import RELEASE, EnrolmentCard, make_card, sign_roster
+from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -481,10 +483,16 @@ async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scen
         await fails(Reason.EPOCH, session.made_for(connection, "key-2", 2))
         for earlier in ("key-1", "key-3"):
             assert (await session.made_for(connection, earlier, 1)).quorum == before
+            job = JobBinding("a" * 26, bytes(32), earlier, 1)  # the same for a reader without a network
+            proof = await fetch_committee(connection, client.profile, job)
+            assert open_committee(proof, job, committee.roster).quorum == before
+        job = JobBinding("a" * 26, bytes(32), "key-2", 2)
+        await fails(Reason.EPOCH, fetch_committee(connection, client.profile, job))
     monkeypatch.setattr(ceremonies, "key", honest)
     monkeypatch.setattr(scene.running.server.changes, "ask", None)  # today's committee needs no statements
     async with connect(scene) as client:
         assert (await client._session.made_for(client._session.connection("owner"), "key-2", 2)).quorum != before
+        assert await fetch_committee(client._session.connection("owner"), client.profile, job) is None
 
 
 async def test_a_huge_answer_of_one_custodian_is_not_passed_on(scene, monkeypatch):

@@ -24,6 +24,7 @@ from tests.explore.epochs.search import Search
 
 _VERDICTS = (
     keys._as_stated,
+    keys.require_real,
     keys._is_gone,
     keys._has_erased,
     keys.may_be_older,
@@ -62,10 +63,10 @@ _NEWCOMER = "create upgrade import new"
 
 DEFENCES = {
     # The client, about one epoch.
-    "a certificate needs a quorum": Defence(keys._as_stated, "if not real:", "if False:", _NEW),
+    "a certificate needs a quorum": Defence(keys.require_real, "if not real:", "if False:", _NEW),
     "a new certificate must be decided": Defence(keys.may_be_older, "return ", "return True or ", _NEW),
     "an older one must be uncontested": Defence(
-        keys._as_stated, " and claimed.is_uncontested(current, profile.quorum)", "", "create upgrade"
+        keys.require_real, " and claimed.is_uncontested(current, quorum)", "", "create upgrade"
     ),
     "the ledger names the newest": Defence(keys._as_stated, "entered == claimed.digest", "True", _ROTATED),
     "by its digest, not its number": Defence(
@@ -86,7 +87,7 @@ DEFENCES = {
     "an erasure needs a quorum": Defence(
         keys._as_stated,
         "erased = quorum_says(",
-        "erased = (lambda holds: any(map(holds, current.values())))(",
+        "erased = (lambda holds: any(map(holds, statements.current.values())))(",
         "create upgrade",
     ),
     "an erasure must be decided": Defence(keys._has_erased, ".decided_means", ".newest_means", f"{_NEW} destroy"),

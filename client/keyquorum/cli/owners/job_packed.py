@@ -136,11 +136,22 @@ def unpack(
         saved = [str(each) for each in found.save(out)]
     if found.development:
         output.note("warning: the job ran on development hardware, so nothing proves that its data stayed secret")
+    if not found.decided:
+        output.note(
+            "warning: the release is in the ledger, but has not enough cosignatures yet to rule out a second history."
+            " Run `job fetch` again later, and unpack that file"
+        )
     if found.statement.outcome != "completed" or found.exit_code:
         raise JobFailedError(found)
     if as_json:
         output.emit(
-            {"job_id": found.job_id, "custodians": found.custodians, "development": found.development, "saved": saved}
+            {
+                "job_id": found.job_id,
+                "custodians": found.custodians,
+                "development": found.development,
+                "ledger_decided": found.decided,
+                "saved": saved,
+            }
         )
     else:
         output.line("\n".join([f"job {found.job_id} completed; released by {', '.join(found.custodians)}", *saved]))

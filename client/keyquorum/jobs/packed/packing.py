@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import os
 import secrets
 import time
@@ -22,6 +23,7 @@ from google.protobuf.message import DecodeError
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.streams import open_file, writing
 from keyquorum.cluster.keys import MadeFor
+from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.data.sealed.sealing import describe
 from keyquorum.jobs.folders.bundling import EncryptedFolder
@@ -32,7 +34,8 @@ from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.outcomes.held import fetch_held
 from keyquorum.jobs.outcomes.outcome import no_statement, outcome_from_wire
 from keyquorum.jobs.outcomes.results import Result, fetch_result
-from keyquorum.jobs.outcomes.verify import open_job, verify_outcome
+from keyquorum.jobs.outcomes.verify import VerifiedOutcome, open_job, verify_outcome
+from keyquorum.jobs.packed.committee import fetch_committee, open_committee
 from keyquorum.jobs.packed.sections import Section, framed, read_sections
 from keyquorum.jobs.submit import prepare
 from keyquorum.jobs.transfer import download, upload
@@ -43,7 +46,7 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.transcript import H, u64be
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest, Opening, ResultStatement
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.job_binding import JobBinding
@@ -59,6 +62,10 @@ __all__ = ["PackedJob", "fetch_packed", "pack", "submit_packed", "unpack"]
 JOB_MAGIC: Final = b"keyquorum-job-v1\n"
 _RESULT_MAGIC: Final = b"keyquorum-result-v1\n"
 _ARTIFACTS: Final = ("log", "result")
+_FETCH_AGAIN: Final = (
+    "If custodians have changed, run `job fetch` and `key export` again, with a profile that has the present roster."
+)
+_LOG = logging.getLogger("keyquorum")
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +211,12 @@ async def submit_packed(connection: Connection, path: Path, progress: ProgressCa
 
 
 async def fetch_packed(
-    connection: Connection, job: str, claimed: Claimed[pb.Outcome], out: Path, progress: ProgressCallback
+    connection: Connection,
+    profile: Profile,
+    job: str,
+    claimed: Claimed[pb.Outcome],
+    out: Path,
+    progress: ProgressCallback,
 ) -> None:
     """Write an ended job's proofs and encrypted artifacts to ``out``. :func:`unpack` verifies them."""
     outcome = to_verify(claimed)
@@ -216,6 +228,11 @@ async def fetch_packed(
             Reason.LEDGER_UNWITNESSED, "the custodians have not cosigned the job's release yet", next_step="Try again."
         )
     artifacts = ResultStatement.peek(outcome.statement).artifacts
+    try:
+        if proof := await fetch_committee(connection, profile, peek_request(outcome.job.manifest).binding()):
+            outcome.committee.CopyFrom(proof)
+    except KeyquorumError as error:  # the receipts of the present custodians may be enough
+        _LOG.warning("warning: if `job unpack` refuses this result, fetch it again: %s", error.message)
     with writing(out) as file:
 
         async def write(data: bytes) -> None:
@@ -227,6 +244,23 @@ async def fetch_packed(
             await write(u64be(found.size if found else 0))
             if found:
                 await download(connection, job, kind, write, found.size, bytes.fromhex(found.sha256), progress)
+
+
+def _verified(message: pb.Outcome, job: JobBinding, owner: PublicIdentity, roster: Roster) -> VerifiedOutcome:
+    """Without a valid proof of an earlier committee, only the keys and the rule of ``roster`` count."""
+    made_for, step = MadeFor(roster.quorum_of(), roster), _FETCH_AGAIN
+    if message.HasField("committee"):
+        try:
+            made_for = open_committee(message.committee, job, roster)
+        except KeyquorumError as error:
+            step = f"Earlier custodians do not count: {error.message}. {step}"
+    outcome, now = outcome_from_wire(as_claimed(message)), int(time.time())
+    try:
+        return verify_outcome(outcome, job=job.job_id, owner=owner, roster=roster, made_for=made_for, now=now)
+    except RefusedError as error:
+        if error.reason in (Reason.NO_QUORUM, Reason.SIGNATURE, Reason.UNKNOWN_CUSTODIAN):
+            error.next_step = f"{step} {error.next_step or ''}".rstrip()
+        raise
 
 
 async def unpack(
@@ -243,14 +277,7 @@ async def unpack(
             message = pb.Outcome.FromString(proofs.read(MAX_MESSAGE))  # they have the evidence of up to 64 ranks
         except DecodeError:
             raise MalformedError(Reason.MALFORMED, f"{result} is damaged", next_step="Copy the file again.") from None
-        outcome = verify_outcome(
-            outcome_from_wire(as_claimed(message)),
-            job=packed.binding.job_id,
-            owner=owner.identity.public,
-            roster=roster,
-            made_for=MadeFor(roster.quorum_of(), roster),
-            now=int(time.time()),
-        )
+        outcome = _verified(message, packed.binding, owner.identity.public, roster)
         if key.key_check != outcome.opening.key_check_bytes:
             raise RefusedError(Reason.UNSEAL, f"the key in {job} is not the one that its owner signed")
 
