@@ -138,7 +138,7 @@ def unpack(
         output.note("warning: the job ran on development hardware, so nothing proves that its data stayed secret")
     if not found.decided:
         output.note(
-            "warning: the release is in the ledger, but has not enough cosignatures yet to rule out a second history."
+            "warning: the release is in the ledger, but has too few cosignatures to rule out a second history."
             " Run `job fetch` again later, and unpack that file"
         )
     if found.statement.outcome != "completed" or found.exit_code:

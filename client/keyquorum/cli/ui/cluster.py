@@ -59,7 +59,12 @@ class _Folded:
     line: Text
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        first, *others = folded_to(self.line.plain, options.max_width).split("\n")
+        plain = self.line.plain
+        # The headline fits 80 columns only if its two dots count as narrow.
+        if len(plain) <= options.max_width and plain.replace("·", "", 2).isascii():
+            yield self.line
+            return
+        first, *others = folded_to(plain, options.max_width).split("\n")
         for row in (self.line[: len(first)], *(Text(each, self.line.style) for each in others)):
             row.rstrip()
             yield row
