@@ -206,7 +206,8 @@ class Listing:
     async def _services_in(self, empty: ServiceValue) -> tuple[ListedService, ...]:
         name, identity = empty.name, empty.identity
         reading = await self._changes.read([empty.topic, withdrawn(identity, name)], contents=True)
-        until = int(reading.statements.newest(withdrawn(identity, name)).means or 0)
+        # A giver could list a service with the date 0.
+        until = int(reading.statements.newest(withdrawn(identity, name)).means or -1)
         value = self._value(empty, reading)
         listed = [each for each in value.services if each.issued_at > until]
         if not listed or value.owner != empty.owner:
@@ -215,7 +216,7 @@ class Listing:
         return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
 
     async def end_versions(self, name: str, ids: Collection[str], new_id: str) -> None:
-        """Withdraw ``ids``, and all versions that are in no list or listed before the decided ``new_id``.
+        """Withdraw ``ids``, and all versions that are inherited, in no list, or listed before the decided ``new_id``.
 
         Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
         what, empty = f"the end of the earlier versions of service {name}", self._services(name)
@@ -228,6 +229,10 @@ class Listing:
         with Report(Needs.DECISION, "The new version is decided. Repeat the command to end the others.") as report:
             with report.attempt():
                 ending |= await self._listed_before(empty, new_id)
+            for identity in await self._inherited_for(report):
+                with report.attempt():
+                    # A giver could choose a date that makes its service look withdrawn.
+                    ending |= (await self._newest(replace(empty, identity=identity))).ids_for(empty.owner)
             # The coordinator could hide a version of release 0.2. Who acts for another owner could end one of its own.
             unlisted = "" if self._session.profile.principal("owner").actor else name
             await self._withdraw_ids(report, ending, what, unlisted)
@@ -235,7 +240,7 @@ class Listing:
                 await self._update(report, empty, change, what)
 
     async def _listed_before(self, empty: ServiceValue, new_id: str) -> set[str]:
-        value = self._value(empty, await self._changes.read([empty.topic], contents=True))
+        value = await self._newest(empty)
         listed = [each.id for each in value.services]
         # A stale quorum could have hidden a version from the caller. A list with the new one has all earlier ones.
         if new_id not in listed:
@@ -256,7 +261,7 @@ class Listing:
         return listed
 
     async def _has_list(self, empty: ServiceValue) -> bool:
-        value = self._value(empty, await self._changes.read([empty.topic], contents=True))
+        value = await self._newest(empty)
         return value.owner == empty.owner and bool(value.services)
 
     async def _end_services(self, report: Report, empty: ServiceValue) -> bool:
@@ -264,12 +269,13 @@ class Listing:
         what, now = f"the revocation of service {empty.name}", int(self._session.clock())
         # This comes first, because it needs nothing from the coordinator.
         await self._withdraw(report, value, now, what)
-        listed = self._value(empty, await self._changes.read([empty.topic], contents=True)).services
-        # A service can be dated ahead of this machine's clock.
-        if (latest := max((each.issued_at for each in listed), default=0)) > now:
-            # A giver or a thief could list a service with a later date than a withdrawal can have.
-            beyond = tuple(sorted({each.id for each in listed if each.issued_at > _LAST_DATE}))
-            await self._withdraw(report, replace(value, ends=beyond), min(latest, _LAST_DATE), what)
+        listed = (await self._newest(empty)).services
+        if listed:
+            # A giver or a thief chooses the dates in its list and its manifest, so only the id surely ends a service.
+            value = replace(value, ends=tuple(sorted({each.id for each in listed})))
+            # A service can be dated ahead of this machine's clock.
+            latest = max(now, *(each.issued_at for each in listed))
+            await self._withdraw(report, value, min(latest, _LAST_DATE), what)
         return bool(listed)
 
     # -- small secrets -------------------------------------------------------------------------------------------------
@@ -342,6 +348,9 @@ class Listing:
 
     def _in_date(self, listed: Sequence[_Listed]) -> list[_Listed]:
         return [each for each in listed if each.not_after > self._session.clock()]
+
+    async def _newest(self, empty: _Value) -> _Value:
+        return self._value(empty, await self._changes.read([empty.topic], contents=True))
 
     @staticmethod
     def _value(empty: _Value, reading: Reading) -> _Value:
