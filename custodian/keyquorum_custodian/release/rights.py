@@ -80,6 +80,10 @@ class Rights:
             raise _revoked(what, about.owner, "was replaced by a later grant")
         self._require_covered(about.owner, what, grant.issued_at)
 
+    def require_not_withdrawn(self, by: PublicIdentity, grant: Grant, now: int) -> None:
+        """This identity has not ended the grant under its own topics."""
+        grant.require_in_force(now, revoked=self._changes.newest(ended(by, grant.id)) is not None)
+
     def require_service(self, signed: Manifest, subject: bytes) -> None:
         """``subject`` is the digest of ``signed``."""
         name, own_id, what = signed.service.name, revocation_id(subject), f"service {signed.service.name}"
