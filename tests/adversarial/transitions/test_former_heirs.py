@@ -379,3 +379,31 @@ def test_no_date_keeps_a_service_from_a_revocation_by_name(scene, date):
     with revocation_report() as report:
         asyncio.run(listing.end_services(report, "model"))
     assert runs() is Reason.REVOKED
+
+
+def test_the_date_0_keeps_no_service_from_an_update(scene):
+    """The coordinator hides the service's id."""
+    committee, alice = scene.committee, scene.committee.owner
+    value, runs = alices_service(scene)
+    value = replace(value, services=(replace(value.services[0], issued_at=0),))
+    enter(committee, owners_change(committee, alice.identity, value))
+    scene.transfer(alice, name="alice")
+    assert runs() == "ok"
+    listing = asyncio.run(Listing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
+    earlier = {each.id for each in asyncio.run(listing.services("model"))}
+    new = SimpleNamespace(service=SimpleNamespace(name="model"), issued_at=gate.START, not_after=2**32)
+    asyncio.run(listing.service(new, "ab" * 16))
+    asyncio.run(listing.end_versions("model", earlier, "ab" * 16))
+    assert runs() is Reason.REVOKED
+
+
+def test_a_recovery_brings_back_no_grant_that_the_new_identity_has_revoked(scene):
+    """The hospital has lost its passphrase, and has joined again. Bob never has its name."""
+    revoked, kept = (adds_grant(scene, scene.hospital, scene.hospital) for _ in range(2))
+    again = scene.admit("hospital")
+    for keys, grant in ((again, revoked), (scene.heir, kept)):
+        listing = asyncio.run(Listing.of(session_of(scene, keys, scene.header)))
+        with revocation_report() as report:
+            asyncio.run(listing.end(report, [Grant.peek(grant).id], "the grant"))
+    scene.transfer(heir=again, by_operators=True)
+    assert [scene.uses(each, scene.recoverable) for each in (revoked, kept)] == [Reason.REVOKED, "ok"]

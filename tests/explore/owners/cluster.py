@@ -1,0 +1,169 @@
+"""The real rules of changes, gate, agent and commands, around one ledger in memory.
+
+Each change is decided at once, and all custodians state the truth. The coordinator lists no services, and can withhold
+changes. Headers and manifests have stand-ins, and every epoch is recoverable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from types import SimpleNamespace as Stub
+
+from keyquorum.data.listing import Listing
+from keyquorum.jobs.services import methods
+from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.transfers import Acceptance, Transfer
+from keyquorum_core.changes.waiting import Waited
+from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_custodian.release.data_sets import Data, DataSets
+from keyquorum_custodian.trust.control import Control
+from keyquorum_gpu_worker.agent import standing
+from scripts.vectors.cluster.make_change_vectors import FIRST
+from scripts.vectors.vector_files import NOW
+from tests.explore.kept import custodian, families
+from tests.explore.kept.families import END, identity
+
+NAME = "hospital"
+OWN_NAMES = {"giver": NAME, "second": NAME, "bob": "bob", "carol": "carol", "dave": "dave"}
+SERVICE = Stub(name="model", listed=True)
+_IN_FORCE = Confirmation(Outcome.IN_FORCE, {}, applied=True)
+_EPOCH = Stub(policy=Stub(recoverable=True), certificate_digest="none")
+
+
+def stand_in(patch) -> None:
+    async def read(*_):
+        return Stub(settings=Stub(options=Stub(service=SERVICE)))
+
+    async def at_once(function, *given):
+        return function(*given)
+
+    custodian.stand_in(patch)
+    patch.setattr(asyncio, "to_thread", at_once)
+    patch.setattr(methods, "_read", read)
+    patch.setattr(standing._Custodians, "ask", lambda own, topics, **_: own.link.tell_agent(own.manifest, topics))
+
+
+def public(who: str):
+    return identity(who).public
+
+
+def passes(check, *given) -> bool:
+    try:
+        check(*given)
+    except KeyquorumError:
+        return False
+    return True
+
+
+class Cluster:
+    def __init__(self) -> None:
+        self.at, self.now = custodian.Custodian(), NOW
+        self.changes, self.contents = self.at.changes, {}
+        self.files = {name: who for who, name in OWN_NAMES.items() if who != "second"}
+        self.withheld, self.withholds = [], lambda: False
+        owners = Stub(identity=lambda name: public(self.files[name]))
+        self.control, self.rights = Control(owners, self.changes, None), families._rights(self.at)
+        served = Stub(active=lambda *_: _EPOCH, require_served=lambda *_: None)
+        self.data_sets = DataSets(self.control, served, served, self.rights)
+        self.add(families.roster())
+
+    def add(self, content: bytes) -> bool:
+        """Returns whether the change is valid."""
+        digest, index = name_of(content).digest, self.changes.decided_size
+        self.contents[digest] = content
+        self.at.read(content)
+        self.at.decide(index + 1)
+        return self.changes.index_of(digest) == index
+
+    def sign(self, who: str, value, date: int) -> bool:
+        return self.add(value.signed(identity(who), FIRST, date, self.newest(value.topic).digest))
+
+    def transfer(self, giver: str, heir: str, by_operators: bool) -> None:
+        value = Transfer(OWN_NAMES[giver], public(giver), OWN_NAMES[heir], public(heir).fingerprint, by_operators)
+        change = value.change(FIRST, NOW)
+        accepted = Acceptance(OWN_NAMES[heir], public(heir), change.digest).change(FIRST, NOW)
+        assert self.add(sign_bulletin(change, [identity("ann" if by_operators else giver)]))
+        assert self.add(sign_bulletin(accepted, [identity(heir)]))
+        for each in FIRST.custodians[:2]:
+            assert self.add(Waited(change.digest, each.identity.fingerprint).sign(identity(each.id), FIRST, NOW))
+
+    def revoke(self, who: str) -> None:
+        assert self.add(families._listing("revoked", public(who).fingerprint)(self.changes.newest, NOW))
+
+    # -- what the gate and an agent accept -----------------------------------------------------------------------------
+
+    def opens(self, header, grant) -> bool:
+        return passes(self.data_sets.check, Data(b"", ((header, grant),)), self.at.withdrawn.current(), self.now)
+
+    def serves(self, manifest, subject: bytes) -> bool:
+        signed = passes(self.control.require_signature, NAME, manifest.owner_identity, self.at.withdrawn.current())
+        return signed and passes(self.rights.require_service, manifest, subject)
+
+    async def agent_runs(self, manifest, subject: bytes) -> bool:
+        """The lease is from a corrupt quorum of an earlier rule."""
+        try:
+            await standing.require_standing(self, FIRST, manifest, subject)
+        except KeyquorumError:
+            return False
+        return True
+
+    async def tell_agent(self, manifest, topics):
+        def state(topic):
+            found = self.newest(topic)
+            newest = {"newest": found.digest, "newest_means": found.means, "kept": "", "kept_means": ""}
+            return Stub(decided=found.digest, decided_means=found.means, **newest)
+
+        states = {each.tag: state(each) for each in topics}
+        said = Stub(topic=states.get, owner_fingerprint=self.control.identity(NAME).fingerprint)
+        return standing._Answer(FIRST, manifest, {each.id: said for each in FIRST.custodians}, {}, self.contents)
+
+    # -- what a command sees -------------------------------------------------------------------------------------------
+
+    def newest(self, topic) -> Stated:
+        found = self.changes.at(topic.tag, MAX_INTEGER)
+        return Stated(found.digest, found.means) if found else Stated("", "")
+
+    async def read(self, *_, **__):
+        statements = Stub(newest=self.newest, decided=self.newest, problems={}, valid={}, reached=lambda _: NOW)
+        statements.absence = statements.confirmation_as_newest = lambda *_, **__: _IN_FORCE
+        return Stub(statements=statements, content=lambda stated: self.contents[stated.digest])
+
+    ask = read
+
+    async def enter(self, content: bytes, restricts: bool) -> Confirmation:
+        if self.withholds():
+            self.withheld.append(content)
+        elif self.add(content) or self.changes.index_of(name_of(content).digest) is not None:
+            return _IN_FORCE
+        raise RefusedError(Reason.STATE, "the change is void or withheld")
+
+
+class Client(methods.ServiceMethods):
+    """The commands of ``who``, who acts for the hospital."""
+
+    def __init__(self, cluster: Cluster, who: str) -> None:
+        keys, connection = LoadedKeys(NAME, "owner", identity(who), None), Stub(changing=asyncio.Lock())
+        principal = Stub(name=NAME, actor="" if OWN_NAMES[who] == NAME else who)
+        self._session = Stub(
+            connection=lambda _: connection,
+            profile=Stub(roster=FIRST, principal=lambda _: principal),
+            clock=lambda: cluster.now,
+            unlocked=lambda _: asyncio.sleep(0, keys),
+            inherited=set(),
+            changes=lambda _: cluster,
+        )
+        self.listing = Listing(self._session, cluster, keys)
+        self._stored = partial(asyncio.sleep, 0, [])
+
+    async def update(self, service) -> None:
+        async def create(*_):
+            await self.listing.service(service.manifest, service.id)
+            return Stub(state="active", manifest_sha256=service.subject.hex())
+
+        self._create = create
+        await self.service_update("folder", key="demo", until=END)

@@ -1,0 +1,95 @@
+"""Tests that grants and services stay ended, whatever givers, heirs and members of teams sign.
+
+When a defence is removed, the search must find a fault. ``make explore`` tries more and longer stories.
+"""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from keyquorum.cluster.heirs import earlier_identities
+from keyquorum.data.listing import Listing
+from keyquorum_core.changes.owners import DataSetValue, OwnerValue, ServiceValue
+from keyquorum_custodian.release.data_sets import DataSets
+from keyquorum_custodian.release.rights import Rights
+from keyquorum_custodian.trust.control import Control
+from tests.explore.epochs.defences import Defence
+from tests.explore.owners.cluster import stand_in
+from tests.explore.owners.search import KINDS, Broken, search
+
+DEFENCES = {
+    # Each has a seed that finds the fault, and the edit with its story. If the moves change, the search goes on from
+    # that seed, and prints the new one.
+    "an heir lists only its own grants": (
+        135, Rights.require_grant, "for each in heirs", "for each in ()", "transfer forge_grants"
+    ),
+    "an heir adds no service": (
+        27, ServiceValue.effect, "self.signer is not None", "False", "transfer forge_services"
+    ),
+    "a list counts under its own name": (
+        735, OwnerValue.ids_for, "owner != self.owner", "False", "forge_grants transfer remove"
+    ),
+    "an heir moves no grant": (
+        121, DataSetValue._inherited, "else set()", "else set(before.grants)",
+        "forge_grants transfer remove forge_grants",
+    ),
+    "an heir moves no service": (
+        1045, ServiceValue.effect, " and before.owner == self.owner", "",
+        "forge_services transfer create update forge_services",
+    ),
+    "an entry must be true": (283, Rights.require_grant, "any(entry", "any(0 and entry", "forge_grants transfer grant"),
+    "no date stops a revocation": (
+        33, Listing._end_services, "min(latest, _LAST_DATE)", "latest", "forge_services transfer revoke_name"
+    ),
+    "a revocation by name ends the ids": (
+        4, Listing._end_services, "id for each in listed", "id for each in ()", "create revoke_name forge_services"
+    ),
+    "no date hides a service": (8, Listing._services_in, "or -1", "or 0", "forge_services transfer update"),
+    "an update ends all inherited ids": (
+        492, Listing.end_versions, "await self._inherited_for(report)", "()",
+        "forge_services forge_services withdraw transfer create update",
+    ),
+    "a revocation outlasts a transfer": (
+        14, DataSets.check, "self._control.identity(about.owner),", "signer,", "grant rejoin revoke_id transfer"
+    ),
+    "and the revoker's retirement": (
+        3, DataSets.check, "*self._control.earlier(about.owner)", "", "grant rejoin revoke_id transfer transfer"
+    ),
+    "an heir revokes in each chain": (
+        81, earlier_identities, "in chains", "in chains[:1]", "grant transfer transfer remove"
+    ),
+    "a thief's rights stop": (2, Control.require_signature, "step.by_operators", "False", "grant transfer"),
+    "a member lists no grant": (0, DataSetValue.effect, "if self.grants:", "if False:", "team grant member_signs"),
+}  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def _stand_ins(monkeypatch):
+    stand_in(monkeypatch)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_no_story_breaks_a_promise(kind):
+    assert search(kind, range(30))["inherited rights ended"]
+
+
+@pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
+@pytest.mark.parametrize("first", range(0, 1000, 100))
+@pytest.mark.parametrize("kind", KINDS)
+def test_no_longer_story_breaks_a_promise(kind, first):
+    search(kind, range(first, first + 100), length=30)
+
+
+@pytest.mark.parametrize("name", DEFENCES)
+def test_without_a_defence_the_search_finds_a_fault(monkeypatch, name):
+    first, *edit = DEFENCES[name]
+    defence = Defence(*edit)
+    kind = "grants" if "grant" in defence.story else "services"
+    with monkeypatch.context() as patch:
+        defence.remove(patch)
+        with pytest.raises(Broken) as found:
+            search(kind, range(first, first + 1500), defence.story, shorten=False)
+    print(name, found.value)
+    search(kind, [found.value.seed], defence.story)
