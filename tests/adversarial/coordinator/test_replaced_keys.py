@@ -1,18 +1,22 @@
 """Operators have replaced a custodian's stolen keys. Its old card, offer or request must not bring them back."""
 
+import asyncio
 import time
 from contextlib import nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.operators.certificates import CertificateOffers
+from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offers
 from keyquorum.admin.operators.rosters import change_roster, follow_profile
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import EnrolmentCard, make_card
+from keyquorum_core.operators.roster import EnrolmentCard, make_card, peek_roster
 from keyquorum_runtime.joining.memory import MEMORY
+from keyquorum_runtime.tls.certificates import self_signed
+from tests.adversarial.custodians.test_replayed_cards import Offering
 from tests.adversarial.ledger import test_hidden_changes as hidden
 from tests.adversarial.ledger.test_hidden_changes import DAY, OPERATORS, key_of
 from tests.support.ceremonies import refused
@@ -36,8 +40,8 @@ def theft(scene):
     with scene.custodian("ch-1") as node:
         stolen = node.keystore.identity()
 
-    def card(at):
-        return make_card(EnrolmentCard("demo", first.roster.custodian("ch-1"), at), stolen)
+    def card(at, **changes):
+        return make_card(EnrolmentCard("demo", replace(first.roster.custodian("ch-1"), **changes), at), stolen)
 
     return SimpleNamespace(first=first, second=second, card=card, now=now, profile=scene.root / "olga" / "profile.toml")
 
@@ -77,3 +81,29 @@ def test_a_plan_brings_back_no_keys_from_before_the_operator_joined(scene, theft
     assert [each for each in scene.plan(**declared) if each.kind == "roster"] == []
     scene.board.lie = lambda items: [each for each in items if each != theft.first.envelope]
     assert "custodian ch-1" in refused(Reason.ROSTER, lambda: scene.plan(**declared)).message
+
+
+def change(scene, *options):
+    """What olga's ``roster change`` says about the successor of her roster. It writes ``next.json``."""
+    home = scene.root / "olga"
+    signing = "--operator-key", home / "olga.key.json", "--out", scene.root / "next.json"
+    return scene.client("olga", "roster", "change", home / "roster.json", *options, *signing)
+
+
+def test_a_dropped_custodian_does_not_stay_by_offering_a_certificate(scene, theft, monkeypatch):
+    later = self_signed("demo", "custodian", "ch-1", now=theft.now + DAY).certificate.decode()
+    offers = asyncio.run(fetch_offers(Offering(theft.card(theft.now, tls_certificate=later)), theft.first.roster))
+    client = Mock(profile=load_profile(theft.profile), certificate_offers=lambda: offers)
+    monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
+    scene.join("custodian", "no-1")
+    (card := scene.root / "card.json").write_bytes(scene.request("no-1").parts["card"])
+    said = change(scene, "--drop", "ch-1", "--card", card, "--certificates")
+    assert "ch-1" not in peek_roster((scene.root / "next.json").read_bytes()).quorum_of().ids
+    assert "0 new TLS certificates" in said
+
+
+def test_a_mistyped_operator_is_not_taken_for_removed(scene):
+    scene.inbox("olga").view()
+    said = change(scene, "--drop-operator", "pre")
+    assert not (scene.root / "next.json").exists()
+    assert "no such operator" in said

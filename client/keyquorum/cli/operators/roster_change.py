@@ -93,7 +93,7 @@ def change(
     from keyquorum.admin.operators.rosters import change_roster, parse_witness, rule_of
     from keyquorum.cluster.files.documents import load_document
     from keyquorum.cluster.files.keyfiles import unlock, write_new
-    from keyquorum_core.operators.roster import peek_roster
+    from keyquorum_core.operators.roster import open_card, peek_roster
     from keyquorum_runtime.disk.files import read_bytes
 
     if not all("=" in each for each in address or ()):
@@ -108,6 +108,14 @@ def change(
     ask = output.passphrase_source(passphrase_file)
     signers = [unlock(path, "operator", None, ask) for path in operator_key]
     leaving = set(drop_operator or ())
+    # After a typing mistake, the operator that should leave would stay.
+    if unknown := leaving - known.operator_identities().keys():
+        raise RefusedError(
+            Reason.NOT_FOUND,
+            "the roster has no such operator",
+            expected=", ".join(known.operator_identities()),
+            actual=", ".join(sorted(unknown)),
+        )
     staying = {name: each for name, each in known.operator_identities().items() if name not in leaving}
     now = int(time.time())
     coordinators = [
@@ -131,7 +139,9 @@ def change(
                     next_step=f"Name the newest roster. If it is this one, run `keyquorum roster follow {current}`.",
                 )
             offers = client.certificate_offers()
-        cards += offers.cards
+        # A card adds its custodian, so one that is dropped could stay by offering a certificate.
+        dropped = drop or ()
+        cards += [each for each in offers.cards if open_card(each, cluster=known.cluster).custodian.id not in dropped]
         coordinators = coordinators or [*offers.coordinator_tls(known.coordinator_tls, now)]
         count = len(cards) + bool(offers.coordinator)
         output.note(f"The next roster has {count} new TLS certificates.")
