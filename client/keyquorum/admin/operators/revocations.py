@@ -134,6 +134,8 @@ def successor(
     if lineage.given is not None and lineage.given is not previous:
         # The ledger may have refused the previous version. Its entries are kept, and so are those in force.
         revoked |= Revocations.read(lineage.given).revoked
+        if previous is None or previous.replaces != lineage.given.digest:
+            _keep_lifts(lineage.given, revoked, lifted)
         # The coordinator could have shown its signers an old list, whose lift was undone since.
         lifted = {name: each for name, each in lifted.items() if name not in revoked}
     # No one would cosign a list that keeps a date in the future. This operator's clock could be behind.
@@ -168,6 +170,23 @@ def successor(
     )
     check_follows(before, Revocations.read(bulletin))
     return bulletin, sign_bulletin(bulletin, signers)
+
+
+def _keep_lifts(
+    in_force: Bulletin, revoked: dict[tuple[str, str], Revocation], lifted: dict[tuple[str, str], Revocation]
+) -> None:
+    """Apply the lifts in force to the entries of a list that was not built on them.
+
+    The coordinator could have shown its signers an old list, to bring back a revocation that was lifted since."""
+    for name, lift in Revocations.read(in_force).lifted.items():
+        # A date in the future would also end later revocations.
+        if lift.at > in_force.issued_at + MAX_AHEAD:
+            continue
+        # The operators have revoked it again.
+        if name in revoked and revoked[name].at > lift.at:
+            continue
+        revoked.pop(name, None)
+        lifted[name] = lift
 
 
 async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
