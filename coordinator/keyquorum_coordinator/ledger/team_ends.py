@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -24,6 +25,8 @@ _SETTLED_SECONDS: Final = 60
 """A list is stored before the ledger has it. After this time, the custodians' answer about it no longer changes."""
 _KEPT_SECONDS: Final = 3600
 _AT_ONCE: Final = 8
+_UNPROVEN_AT_MOST: Final = 1024
+"""Teams in an hour whose lists came only from custodians, and for which no quorum has stated a delegation."""
 
 
 class TeamEnds:
@@ -40,12 +43,7 @@ class TeamEnds:
     async def ends(self, owner: str | None = None) -> tuple[CalendarEntry, ...]:
         """The earliest ends that have not passed. An ``owner`` gets those of its team, and those to itself."""
         changed_at, now = await self._database.read(_changed_at), self._clock()
-        outdated = [
-            team
-            for team, at in changed_at.items()
-            if self._known.get(team, (0, ()))[0] < max(at + _SETTLED_SECONDS, now - _KEPT_SECONDS)
-        ]
-        if outdated:
+        if outdated := self._outdated(changed_at, now):
             if self._asking is None or self._asking.done():
                 self._asking = asyncio.create_task(self._ask(outdated))
             await asyncio.wait([self._asking], timeout=_WAIT_SECONDS)  # a silent custodian must not delay a status
@@ -56,6 +54,22 @@ class TeamEnds:
             if now < each.not_after
             if owner in (None, team) or (owner == each.name and not each.issuer)
         )[:MAX_DELEGATION_ENDS]
+
+    def _outdated(self, changed_at: dict[str, int], now: float) -> list[str]:
+        """The teams to ask about. A list that came from a custodian has the time 0."""
+        outdated, unproven, allowed = [], [], _UNPROVEN_AT_MOST
+        for team, at in changed_at.items():
+            asked_at, delegations = self._known.get(team, (0, ()))
+            is_due = asked_at < max(at + _SETTLED_SECONDS, now - _KEPT_SECONDS)
+            if at or delegations:
+                if is_due:
+                    outdated.append(team)
+            elif is_due:
+                unproven.append((asked_at, team))
+            else:
+                allowed -= 1
+        # A lying custodian can invent more teams every day, and each would keep all custodians busy for good.
+        return outdated + [team for _, team in heapq.nsmallest(allowed, unproven)]
 
     async def _ask(self, teams: list[str]) -> None:
         waiting = iter(teams)

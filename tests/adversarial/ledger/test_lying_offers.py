@@ -5,17 +5,19 @@ import json
 import tracemalloc
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum_coordinator.api import changes as api
 from keyquorum_coordinator.ledger import contents as stored
+from keyquorum_coordinator.ledger import team_ends
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_void_rosters
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
+from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
@@ -199,3 +201,26 @@ def test_only_what_a_quorum_names_is_fetched(scene, monkeypatch):
     service = api.ChangesService(scene.changes, scene.fanout, scene.database, scene.clock, AsyncMock())
     request = pb.StateRequest(question=question_message(Question("ab" * 16, (tag,))), contents=True)
     assert (dict(asyncio.run(service.State(request, None)).contents), scene.fetched) == ({digest: real}, [])
+
+
+async def test_invented_teams_cause_only_so_many_questions_an_hour(scene, monkeypatch):
+    monkeypatch.setattr(team_ends, "_UNPROVEN_AT_MOST", 4)
+    monkeypatch.setattr(team_ends, "_WAIT_SECONDS", None)
+    signer, invented = Identity.generate(), {f"team-{number}" for number in range(8)}
+
+    def list_of(team):
+        body = Delegations(owner=team, identity=signer.public, delegations=()).body()
+        made = Bulletin("demo", Delegations.KIND, 1, 1, 2, body, cluster_id=scene.roster.cluster_id)
+        return sign_bulletin(made, [signer])
+
+    for team in invented:
+        await scene.contents.keep_offered(list_of(team), "liar")
+    await scene.contents.keep(list_of("hospital"))
+    teams, clock = Mock(of=AsyncMock(return_value=None)), Mock()
+    ends = team_ends.TeamEnds(teams, scene.database, clock)
+    for hour in (1, 2):
+        clock.return_value = scene.clock() + hour * 3601
+        for _status in range(3):
+            await ends.ends()
+        assert teams.of.await_count == hour * (1 + 4)
+    assert {each.args[0] for each in teams.of.await_args_list} == {"hospital", *invented}
