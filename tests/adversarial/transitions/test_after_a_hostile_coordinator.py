@@ -1,20 +1,26 @@
 """Promise: an honest coordinator returns to service, whatever leaves a hostile one has had decided."""
 
+import asyncio
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id
+from keyquorum_coordinator.ledger.setup import open_log
+from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL
 from keyquorum_core.changes.handover import sign_handover
 from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.leaves.types import JobSubmitted
+from keyquorum_core.ledger.tiles import MAX_ENTRY
 from tests.adversarial.ceremonies.test_spared_epochs import settled
 from tests.adversarial.ledger.test_continuations import GRANT, withdrawal
 from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene
 from tests.adversarial.transitions.test_decided_changes_stay import admins_approve_everything, go_on
 from tests.support.client_world import job_folder
+from tests.support.scenes.coordinator import Running
 
 __all__ = ["admins_approve_everything", "older", "scene"]
 
@@ -57,3 +63,17 @@ async def test_a_log_with_two_submissions_of_one_job_can_be_continued(scene, tmp
     await server.sequencer.append(replace(JobSubmitted.parse(first), time=1).to_bytes(), b"second")
     await go_on(scene, from_custodians=True)
     assert (await scene.running.server.sequencer.find(name))[1] == first
+
+
+@pytest.mark.parametrize("count", [MAX_TAIL, MAX_TAIL + 1], ids=["with a checkpoint", "in a segment"])
+async def test_custodians_get_leaves_that_fill_more_than_a_message(scene, count):
+    config = scene.running.config
+    await scene.running.stop()
+    with closing(open_log(config)) as log:
+        log.add([(b"large %d" % number, bytes(MAX_ENTRY)) for number in range(count)])
+    scene.running = await Running.again(config, scene.committee)
+    size = scene.running.server.sequencer.latest.checkpoint.size
+    async with asyncio.timeout(90):
+        while any(node.reader.read < size for node in scene.committee.nodes.values()):  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+    assert await settled(scene, withdrawal(scene.committee, ends=(GRANT,)))

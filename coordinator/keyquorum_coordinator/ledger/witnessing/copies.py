@@ -24,12 +24,12 @@ from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.errors import KeyquorumError, Reason, failure
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.ledger.segments import Segment
-from keyquorum_core.ledger.tiles import TILE_WIDTH
+from keyquorum_core.ledger.tiles import MAX_ENTRY, TILE_WIDTH
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["MAX_TAIL", "Copies"]
+__all__ = ["MAX_TAIL", "Copies", "fit_one_message"]
 
 KEPT_LEAVES: Final = 65_536
 """How many of the newest leaves custodians keep."""
@@ -43,6 +43,13 @@ _FINISH_SECONDS: Final = 3.0
 _EARLY: Final = 10
 
 _log = logger()
+
+
+def fit_one_message(leaves: Iterable[bytes]) -> bool:
+    """Whether a message has room for these leaves and their contents. The leaves of one entry bundle always fit.
+
+    A hostile coordinator can have leaves decided that are much larger than any real one."""
+    return sum(map(len, leaves)) <= TILE_WIDTH * MAX_ENTRY
 
 
 @dataclass(slots=True)
@@ -101,6 +108,8 @@ class Copies:
         self._later: dict[str, asyncio.TimerHandle] = {}
         self._latest: tuple[tuple[int, int, int], Segment] | None = None
         self._cutting = asyncio.Lock()
+        self._too_large: set[int] = set()
+        """The groups of ``_AT_ONCE`` leaves that are sent one entry bundle at a time."""
 
     def wake(self, link: Link, *, doubt: bool = False) -> None:
         """Continue soon, because this custodian got a new checkpoint. ``doubt``: it may not have got its leaves."""
@@ -205,11 +214,20 @@ class Copies:
 
     async def _cut(self, first: int, size: int) -> Segment:
         """The segment that begins with this leaf; custodians usually need the same one."""
-        end = min(size, (first // _AT_ONCE + 1) * _AT_ONCE)
         async with self._cutting:
-            if self._latest is None or self._latest[0] != (first, end, size):
-                self._latest = (first, end, size), await self._sequencer.segment(first, end, size)
-            return self._latest[1]
+            if first // _AT_ONCE not in self._too_large:
+                segment = await self._cut_at(_AT_ONCE, first, size)
+                if fit_one_message(segment.leaves):
+                    return segment
+                self._too_large.add(first // _AT_ONCE)
+            return await self._cut_at(TILE_WIDTH, first, size)
+
+    async def _cut_at(self, width: int, first: int, size: int) -> Segment:
+        """The segment up to the next multiple of ``width``."""
+        end = min(size, (first // width + 1) * width)
+        if self._latest is None or self._latest[0] != (first, end, size):
+            self._latest = (first, end, size), await self._sequencer.segment(first, end, size)
+        return self._latest[1]
 
 
 def _read(answer: pb.NewestResponse | pb.KeepResponse) -> int | None:

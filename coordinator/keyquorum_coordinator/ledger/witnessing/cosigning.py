@@ -31,7 +31,7 @@ from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release, Rest
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
-from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies
+from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies, fit_one_message
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures, Cosigned, merged
 from keyquorum_coordinator.ledger.witnessing.round import Round
 from keyquorum_coordinator.ledger.witnessing.spares import Held, Spares
@@ -329,7 +329,7 @@ class Witnesses:
             cosign=cosign,
         )
         if has_leaves:
-            await self._add_leaves(update, first, size)
+            has_leaves = await self._add_leaves(update, first, size)
         if news and vouched is not None:
             update.cosigned = note
             update.cosigned_proof.extend(await self._sequencer.consistency(vouched.checkpoint.size, size))
@@ -339,14 +339,20 @@ class Witnesses:
         heard = {**heard, **{each.name: each.time for each in others}}
         return _Update(pb.ReleaseRequest(update=update).SerializeToString(), size, note, heard, has_leaves)
 
-    async def _add_leaves(self, update: pb.CheckpointUpdate, first: int, size: int) -> None:
+    async def _add_leaves(self, update: pb.CheckpointUpdate, first: int, size: int) -> bool:
+        """Returns False if the leaves are too large. The custodian then catches up with copies."""
         if self._tail[0] != (first, size):  # custodians usually need the same ones
             leaves = await self._sequencer.leaves(first, size)
+            if not fit_one_message(leaves):
+                leaves = []
             # Releases wait for this, so lost contents are fetched only for the copies.
             self._tail = (first, size), leaves, await self._contents_of(leaves, fetch=False)
+        if not self._tail[1]:
+            return False
         update.first = first
         update.leaves.extend(self._tail[1])
         update.contents.extend(self._tail[2])
+        return True
 
     async def _contents_of(self, leaves: Iterable[bytes], *, fetch: bool = True) -> list[bytes]:
         return [] if self._contents is None else await self._contents.of(leaves, fetch=fetch)
