@@ -21,7 +21,17 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
-__all__ = ["Needs", "Part", "Report", "in_words", "left_open", "newest_outcome", "not_known", "weakest"]
+__all__ = [
+    "Needs",
+    "Part",
+    "Report",
+    "absence_outcome",
+    "in_words",
+    "left_open",
+    "newest_outcome",
+    "not_known",
+    "weakest",
+]
 
 _LOG = logging.getLogger("keyquorum")
 _STRENGTH: Final = (Outcome.FAILED, Outcome.UNKNOWN, Outcome.DECIDED, Outcome.IN_FORCE)
@@ -193,6 +203,11 @@ def _strength(found: Confirmation) -> tuple[int, bool, int]:
 def newest_outcome(statements: Statements, digest: str, *, restricts: bool = False) -> Confirmation:
     """For a command that only shows whether a document is the one in force. The question must have its topic."""
     return statements.confirmation_as_newest(digest, restricts=restricts)
+
+
+def absence_outcome(statements: Statements, topic: Topic) -> Confirmation:
+    """As :func:`newest_outcome`, for a topic in which a quorum has stated no change."""
+    return statements.absence(topic)
 
 
 def not_known(who: str, why: str) -> Confirmation:

@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
+from keyquorum.admin.inbox import Inbox
 from keyquorum.admin.operators import revocations
 from keyquorum.cli.operators import cluster_plan, inbox
 from keyquorum.cluster.changes import Reading
@@ -228,7 +230,7 @@ def test_a_stale_quorum_cannot_say_that_a_subject_is_revoked_already(coordinator
 def test_a_plan_says_if_only_a_stale_quorum_shows_what_does_not_differ(coordinator, capsys, planned):
     stale, ahead = {"revocations": Document.peek(revoke_and_lift(coordinator))}, coordinator.committee.ids[0]
 
-    def outcomes(digests):
+    def outcomes(digests, **_):
         statements = ask(coordinator.committee, [Topic("revocations")], digests, coordinator.names)
         return {each: statements.confirmation_as_newest(each) for each in digests}
 
@@ -354,3 +356,17 @@ def test_removing_an_inherited_name_voids_a_withheld_push_of_the_heir(coordinato
     asyncio.run(listing.remove(inherited, by_name=True))
     enter(coordinator.committee, *coordinator.kept)
     assert coordinator.means() == {""}
+
+
+@pytest.mark.parametrize(("hidden", "outcome"), [(False, "in force"), (True, "not known yet")])
+def test_a_plan_proves_that_a_kind_has_no_document(coordinator, monkeypatch, capsys, hidden, outcome):
+    """A stale quorum has shown no revocations. Then all custodians answer."""
+    committee, roster = coordinator.committee, Document.peek(coordinator.committee.roster_envelope)
+    if hidden:
+        revoke_and_lift(coordinator)
+    coordinator.names = committee.ids
+    monkeypatch.setattr("keyquorum.admin.inbox.custodians._ask", lambda _, read: asyncio.run(read(coordinator)))
+    inbox = Mock(_complete={roster.digest: roster.kind})
+    inbox.outcomes = partial(Inbox.outcomes, inbox)
+    assert cluster_plan._unchanged(inbox, Mock(in_ledger={}, base={"roster": roster}.get), []).outcome == outcome
+    assert ("NOT CONFIRMED" in capsys.readouterr().err) is hidden

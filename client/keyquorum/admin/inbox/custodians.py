@@ -16,16 +16,22 @@ from keyquorum.admin.operators.bulletins import KINDS
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile, load_profile
-from keyquorum.cluster.report import Needs, newest_outcome, not_known
+from keyquorum.cluster.report import Needs, absence_outcome, newest_outcome, not_known
 from keyquorum_core.changes.agreement import Confirmation
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.joining.documents import MEMBERS, Document
+from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS, Document
 
-__all__ = ["as_operator", "newest_changes", "outcomes"]
+__all__ = ["SLOTS", "as_operator", "newest_changes", "outcomes"]
 
 T = TypeVar("T")
-_TOPICS: Final = (*map(Topic, KINDS), Topic(MEMBERS), Topic("policy", "coordinator"))
+SLOTS: Final = {
+    **{kind: Topic(kind) for kind in (*KINDS, MEMBERS) if kind != "policy"},
+    CUSTODIANS_POLICY: Topic("policy"),
+    COORDINATORS_POLICY: Topic("policy", "coordinator"),
+}
+"""The topic of each slot of the operators' changes."""
+_TOPICS: Final = tuple(SLOTS.values())
 _PAUSE_SECONDS: Final = 0.25
 _idle_loops: Final[dict[int, list[asyncio.AbstractEventLoop]]] = defaultdict(list)  # by process
 
@@ -46,17 +52,19 @@ def newest_changes(profile: Path) -> dict[str, Document] | None:
 
 
 def outcomes(
-    profile: Path, digests: Iterable[str], seconds: float, *, restarts: bool = False
+    profile: Path, digests: Iterable[str], seconds: float, *, restarts: bool = False, absent: Iterable[str] = ()
 ) -> dict[str, Confirmation]:
     """What became of these changes and rosters. While custodians answer, waits up to ``seconds`` until each is decided.
 
-    With ``restarts`` it also waits while no one answers: coordinator and custodians restart for a new roster."""
-    digests, end = tuple(digests), time.monotonic() + seconds
+    With ``restarts`` it also waits while no one answers: coordinator and custodians restart for a new roster.
+    For each slot in ``absent``, the result also has the outcome of the fact that it has no change."""
+    digests, absent, end = tuple(digests), tuple(absent), time.monotonic() + seconds
 
     async def read(changes: Changes) -> dict[str, Confirmation]:
         while True:
             statements = (await changes.ask((*_TOPICS, ROSTER), digests)).statements
             found = {each: newest_outcome(statements, each) for each in digests}
+            found |= {slot: absence_outcome(statements, SLOTS[slot]) for slot in absent}
             if all(map(Needs.DECISION.is_met_by, found.values())):
                 return found
             if not (statements.valid or restarts) or time.monotonic() >= end:
@@ -68,7 +76,7 @@ def outcomes(
             return _ask(profile, read)
         except KeyquorumError as error:
             if not restarts or time.monotonic() >= end:
-                return {each: not_known("no answer", error.message) for each in digests}
+                return {each: not_known("no answer", error.message) for each in (*digests, *absent)}
         time.sleep(_PAUSE_SECONDS)
 
 

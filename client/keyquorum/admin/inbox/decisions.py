@@ -191,10 +191,13 @@ class Inbox:
         with self._lock:
             return self._propose(self.view(), document)
 
-    def outcomes(self, digests: Iterable[str], seconds: float = 0) -> dict[str, Confirmation]:
+    def outcomes(
+        self, digests: Iterable[str], seconds: float = 0, *, absent: Iterable[str] = ()
+    ) -> dict[str, Confirmation]:
         """What the custodians state about the complete changes and rosters among these documents, by digest.
 
-        Waits up to ``seconds`` for a decision. It is empty if the roster has no cluster id.
+        Waits up to ``seconds`` for a decision. It is empty if the roster has no cluster id. Beside these documents, it
+        has each slot in ``absent``, such as ``inventory``, with what they state about the fact that it has no change.
         """
         digests = tuple(digests)
         if any(each not in self._complete for each in digests):
@@ -203,7 +206,7 @@ class Inbox:
         if not changes or not self.profile.exists():
             return {}
         restarts = self._answered and any(self._complete[each] == ROSTER for each in changes)
-        return outcomes(self.profile, changes, seconds, restarts=restarts)
+        return outcomes(self.profile, changes, seconds, restarts=restarts, absent=absent)
 
     def latest(self, slot: str) -> Document | None:
         """The version that this operator's next change builds on: a proposal with their signature, or the one in force.

@@ -185,6 +185,7 @@ def _unchanged(
 ) -> Confirmation | None:
     """Proves the documents that the plan leaves alone. A stale quorum could hide a newer one, and the board a newer
     roster. None if there are none, or if the ledger decides nothing."""
+    from keyquorum.admin.inbox.custodians import SLOTS
     from keyquorum.cluster.report import Needs, not_known, weakest
     from keyquorum_runtime.timestamps import utc
 
@@ -193,16 +194,22 @@ def _unchanged(
     if view.in_ledger is None:
         output.note("NOT CONFIRMED: no quorum of custodians answers, so this compares with what the board shows.")
         return not_known("custodians", "no quorum answers")
-    slots = {"roster", *view.in_ledger} - {each.slot for each in planned}
+    changing = {each.slot for each in planned}
+    slots = {"roster", *view.in_ledger} - changing
     compared = {each.digest: each for slot in sorted(slots) if (each := view.base(slot))}
-    outcomes = inbox.outcomes(compared)
+    # A stale quorum could also hide the first document of a kind.
+    outcomes = inbox.outcomes(compared, absent=sorted(SLOTS.keys() - slots - changing))
     titles: dict[str, list[str]] = {}  # one absent custodian affects all documents in the same way
     for digest, found in outcomes.items():
-        if not (quiet or Needs.EVERYONE.is_met_by(found)):
+        if digest in compared and not (quiet or Needs.EVERYONE.is_met_by(found)):
             age = f" No later one was decided before {utc(found.as_of)} UTC." if found.as_of else ""
             titles.setdefault(f"{', '.join(sorted(found.missing))}.{age}", []).append(compared[digest].title)
     for who, some in titles.items():
         output.note(f"NOT CONFIRMED: {', '.join(some)} may not be the version in force. Not stated by: {who}")
+    # The notes above name the custodians that are only away.
+    doubted = [slot for slot, found in outcomes.items() if slot in SLOTS and not Needs.DECISION.is_met_by(found)]
+    if doubted and not quiet:
+        output.note(f"NOT CONFIRMED: the ledger may have documents that this plan has not seen: {', '.join(doubted)}.")
     return weakest(*outcomes.values()) if outcomes else None
 
 
