@@ -119,7 +119,7 @@ def measure(scratch: Path, gib: float = 2, *, s3: bool = False) -> dict[str, obj
         for name, other in (("bare", "store"), *product(("read", "mmap"), ("store", "bare"))):
             found[name][f"speed_of_{other}"] = median(each[name]["mib_s"] / each[other]["mib_s"] for each in turns)
         for how in ("read", "mmap"):
-            found[how]["limit"] = _limit(scratch, how, [each["store"] for each in turns], found[how])
+            found[how]["limit"] = _limit(scratch, how, size, [each["store"] for each in turns], found[how])
         return {
             "gib": gib,
             "link": "loopback, not limited",
@@ -263,12 +263,14 @@ def _job(folder: Path, client: keyquorum.Client, worker: int, store: _Store, siz
     }
 
 
-def _limit(scratch: Path, how: str, floors: list[dict[str, float]], job: dict[str, Any]) -> dict[str, object]:
+def _limit(
+    scratch: Path, how: str, size: int, floors: list[dict[str, float]], job: dict[str, Any]
+) -> dict[str, object]:
     """What the forced work allows if every core does nothing else, and is never idle. Each cost is its lowest."""
     if os.geteuid():
         return {"forced": "not measured: this needs root"}
     reader = [sys.executable, "-S", "-c", _READER, how]
-    turns = [cryptography() | {"fuse_in_kernel": handing_over(scratch, reader)} for _ in range(_TURNS)]
+    turns = [cryptography() | {"fuse_in_kernel": handing_over(scratch, reader, size)} for _ in range(_TURNS)]
     forced = {
         "store": min(job["cpu_s_per_gib"]["store"], *(each["sending_cpu_s_per_gib"] for each in floors)),
         "receive": min(each["receiving_cpu_s_per_gib"] for each in floors),

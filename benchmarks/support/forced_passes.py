@@ -45,10 +45,11 @@ def cryptography() -> dict[str, float]:
     }
 
 
-def handing_over(folder: Path, reader: Sequence[str]) -> float:
+def handing_over(folder: Path, reader: Sequence[str], size: int) -> float:
     """The kernel's seconds for a GiB of ready plaintext that the command ``reader`` gets through FUSE.
 
-    Its last argument is the file. No time of Python counts. Only root can measure this."""
+    Its last argument is a file of about ``size`` bytes. If it is mapped, the kernel needs that much new memory, which
+    costs more than memory that was just used. No time of Python counts. Only root can measure this."""
     plain, ended, file = Buffers(1 << 40).take(), threading.Event(), folder / "ready"
     plain[:] = bytes(len(plain))
 
@@ -57,7 +58,8 @@ def handing_over(folder: Path, reader: Sequence[str]) -> float:
         ready.set_result(plain[: plaintext_before(index + 1) - plaintext_before(index)])
         return ready
 
-    window = Window(load, _BLOCKS, plaintext_before(_BLOCKS))
+    blocks = max(_BLOCKS, size // BLOCK_BYTES)
+    window = Window(load, blocks, plaintext_before(blocks))
     Server(fuse.mount(file, folder=False), [Node(0, window.size)], window, (os.geteuid(), os.getegid()), ended.set)
     try:
         before = os.times()
