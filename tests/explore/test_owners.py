@@ -12,7 +12,6 @@ import pytest
 from keyquorum.cluster.heirs import earlier_identities
 from keyquorum.data.listing import Listing
 from keyquorum_core.changes.owners import DataSetValue, OwnerValue, ServiceValue
-from keyquorum_custodian.release.data_sets import DataSets
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.control import Control
 from tests.explore.epochs.defences import Defence
@@ -52,11 +51,15 @@ DEFENCES = {
         "forge_services forge_services withdraw transfer create update",
     ),
     "a revocation outlasts a transfer": (
-        14, DataSets.check, "self._control.identity(about.owner),", "signer,", "grant rejoin revoke_id transfer"
+        14, Control.holders, "self.identity(name),", "", "grant rejoin revoke_id transfer"
     ),
     "and the revoker's retirement": (
-        3, DataSets.check, "*self._control.earlier(about.owner)", "", "grant rejoin revoke_id transfer transfer"
+        3, Control.holders, "*self.earlier(name)", "", "grant rejoin revoke_id transfer transfer"
     ),
+    "a service's revocation too": (
+        14, Rights.require_not_stopped, "ended(by, revocation_id(subject)),", "", "create rejoin revoke_id transfer"
+    ),
+    "and its update": (18, Control.namesakes, "step.heir == name", "False", "create rejoin create update transfer"),
     "an heir revokes in each chain": (
         81, earlier_identities, "in chains", "in chains[:1]", "grant transfer transfer remove"
     ),

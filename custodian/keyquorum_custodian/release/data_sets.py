@@ -191,7 +191,7 @@ class DataSets:
                     message = f"grant {grant.id} has the results reviewed by an identity that is retired"
                     raise RefusedError(Reason.GRANT, message, next_step=f"Ask {about.owner} to create it again.")
                 if self._control.is_retired(about.owner_identity):
-                    for holder in (self._control.identity(about.owner), *self._control.earlier(about.owner)):
+                    for holder in self._control.holders(about.owner):
                         # A transfer could bring back a grant that the name's owner has revoked before it inherited.
                         self._rights.require_not_withdrawn(holder, grant, now)
                 # A grantee could go on using a grant that has ended.

@@ -73,7 +73,7 @@ from keyquorum_custodian.release.policy import CustodianPolicy
 from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.release.revocations import Withdrawn
 from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.release.services import check_service
+from keyquorum_custodian.release.services import check_service, require_in_force
 from keyquorum_custodian.release.slots import check_slots
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.trust.control import Control
@@ -325,7 +325,7 @@ class Gate:
         self.require_asker(signed.owner, "", signed.key_id, signed.epoch)
         self._withdrawn.current().require_standing("job", job_id)
         self._job_starts.require_possible(self._epochs.active(signed.key_id, signed.epoch), job_id, signed, subject)
-        self._rights.require_service(signed, subject)
+        require_in_force(signed, subject, self._rights, self._control)
 
     def flush(self) -> None:
         """Write the data that need not be on the disk before an answer. Raises ``STORAGE``."""
@@ -532,7 +532,7 @@ class Gate:
         signed, evidence = case.verified.manifest, case.request.evidence
         if isinstance(signed, Manifest) and signed.options.service is not None:
             # Any agent with the right image could take another owner's service.
-            check_service(signed, case.verified.subject, evidence, case.appraisal, self._rights)
+            check_service(signed, case.verified.subject, evidence, case.appraisal, self._rights, self._control)
 
     def _check_policy(self, case: _Case) -> None:
         """This custodian's own policies permit this release now. ``logged=True``: an earlier check found it in the

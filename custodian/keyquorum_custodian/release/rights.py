@@ -84,6 +84,13 @@ class Rights:
         """This identity has not ended the grant under its own topics."""
         grant.require_in_force(now, revoked=self._changes.newest(ended(by, grant.id)) is not None)
 
+    def require_not_stopped(self, by: PublicIdentity, signed: Manifest, subject: bytes, *, by_name: bool) -> None:
+        """This identity has not ended the service under its own topics. ``by_name``: nor any service of that name."""
+        marks = [ended(by, revocation_id(subject)), *([withdrawn(by, signed.service.name)] if by_name else [])]
+        # The old version would run again beside the new one.
+        if any(self._changes.newest(each) for each in marks):
+            raise _revoked(f"service {signed.service.name}", signed.owner)
+
     def require_service(self, signed: Manifest, subject: bytes) -> None:
         """``subject`` is the digest of ``signed``."""
         name, own_id, what = signed.service.name, revocation_id(subject), f"service {signed.service.name}"

@@ -7,12 +7,13 @@ from keyquorum_core.attestation.registers import registers_of
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_custodian.release.rights import Rights
+from keyquorum_custodian.trust.control import Control
 
-__all__ = ["check_service"]
+__all__ = ["check_service", "require_in_force"]
 
 
 def check_service(
-    signed: Manifest, subject: bytes, evidence: bytes, appraisal: Appraisal | None, rights: Rights
+    signed: Manifest, subject: bytes, evidence: bytes, appraisal: Appraisal | None, rights: Rights, control: Control
 ) -> None:
     """Raises :class:`RefusedError`: ``RECIPIENT``, ``MEASUREMENT``, and those of :class:`Rights`."""
     what = f"service {signed.service.name}"
@@ -20,6 +21,18 @@ def check_service(
     if appraisal is None:
         raise RefusedError(Reason.RECIPIENT, f"{what} is opened only for an attested agent")
     # A coordinator could keep a service running after its owner has ended it.
-    rights.require_service(signed, subject)
+    require_in_force(signed, subject, rights, control)
     # It could give the service to an agent on a machine that the owner did not name.
     signed.service.require_machine(registers_of(evidence, appraisal))
+
+
+def require_in_force(signed: Manifest, subject: bytes, rights: Rights, control: Control) -> None:
+    """Neither the service's signer nor another holder of its owner's name has ended it. Raises as :class:`Rights`."""
+    # The coordinator could run a service that is revoked, or not listed.
+    rights.require_service(signed, subject)
+    if control.is_retired(signed.owner_identity):
+        # An heir with another name may have revoked a service of its own that is called the same.
+        namesakes = control.namesakes(signed.owner, signed.owner_identity)
+        for holder in control.holders(signed.owner):
+            # A recovery could bring back what an owner has revoked or updated after it joined with a new key.
+            rights.require_not_stopped(holder, signed, subject, by_name=holder.fingerprint in namesakes)

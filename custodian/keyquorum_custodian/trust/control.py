@@ -85,6 +85,14 @@ class Control:
         """The retired identities that had this name."""
         return [each for chain in self.earlier_by_chain(name) for each in chain]
 
+    def holders(self, name: str) -> list[PublicIdentity]:
+        """The identity that controls this name, and the retired ones that had it."""
+        return [self.identity(name), *self.earlier(name)]
+
+    def namesakes(self, name: str, identity: PublicIdentity) -> set[str]:
+        """The fingerprints of this identity's heirs that have this name as their own."""
+        return {step.heir_fingerprint for step, _ in self._steps_from(identity) if step.heir == name}
+
     def earlier_by_chain(self, name: str) -> list[list[PublicIdentity]]:
         """The retired identities in each chain of this name, the latest first."""
         return [self._retired_in(each) for each in follow(walk_holders(name), self._changes.newest)]

@@ -407,3 +407,24 @@ def test_a_recovery_brings_back_no_grant_that_the_new_identity_has_revoked(scene
             asyncio.run(listing.end(report, [Grant.peek(grant).id], "the grant"))
     scene.transfer(heir=again, by_operators=True)
     assert [scene.uses(each, scene.recoverable) for each in (revoked, kept)] == [Reason.REVOKED, "ok"]
+
+
+@pytest.mark.parametrize(
+    ("heir", "ends", "outcome"),
+    [
+        ("alice", "its id", Reason.REVOKED),
+        ("alice", "model", Reason.REVOKED),
+        ("alice", "another", "ok"),
+        ("carol", "model", "ok"),
+    ],
+)
+def test_a_recovery_brings_back_no_service_that_the_new_identity_has_revoked(scene, heir, ends, outcome):
+    committee, lost = scene.committee, scene.committee.owner
+    value, runs = alices_service(scene)
+    enter(committee, owners_change(committee, lost.identity, value))
+    new = scene.admit(heir)
+    what = {"ends": tuple(value.ids)} if ends == "its id" else {"service": ends}
+    withdrawal = Withdrawal(owner=heir, identity=new.identity.public, **what)
+    enter(committee, owners_change(committee, new.identity, withdrawal))
+    scene.transfer(lost, name="alice", heir=new, by_operators=True)
+    assert runs() == outcome

@@ -20,6 +20,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_custodian.release import services
 from keyquorum_custodian.release.data_sets import Data, DataSets
 from keyquorum_custodian.trust.control import Control
 from keyquorum_gpu_worker.agent import standing
@@ -102,7 +103,7 @@ class Cluster:
 
     def serves(self, manifest, subject: bytes) -> bool:
         signed = passes(self.control.require_signature, NAME, manifest.owner_identity, self.at.withdrawn.current())
-        return signed and passes(self.rights.require_service, manifest, subject)
+        return signed and passes(services.require_in_force, manifest, subject, self.rights, self.control)
 
     async def agent_runs(self, manifest, subject: bytes) -> bool:
         """The lease is from a corrupt quorum of an earlier rule."""

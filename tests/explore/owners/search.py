@@ -60,7 +60,9 @@ class Right:
     counts: bool = False
     ended: bool = False
     revoked_by: frozenset[str] = frozenset()
-    """Who has revoked this grant by its id, also before inheriting it."""
+    """Who has revoked it by its id, also before inheriting it."""
+    stopped_by: frozenset[str] = frozenset()
+    """Who has revoked or updated this service by its name, after joining in the place of its signer."""
 
 
 def header_of(who: str, version: int) -> Stub:
@@ -108,6 +110,10 @@ class Story:
     def is_inherited(self, who: str) -> bool:
         return who == self.controller or (who in self.holders and self.chain(who)[-1] == self.controller)
 
+    def is_lost(self, who: str) -> bool:
+        """Whether the controller has joined in the place of this identity, without a transfer."""
+        return who != self.controller and who not in self.heirs and OWN_NAMES[who] == OWN_NAMES[self.controller]
+
     def require(self, holds: bool, promise: str, detail: object = "") -> None:
         if not holds:
             raise Broken("\n".join((f"{promise}: {detail}", *self.told)))
@@ -123,8 +129,10 @@ class Story:
             if each.counts or (each.manifest and await self.cluster.agent_runs(each.manifest, each.subject)):
                 detail = f"{'the gate' if each.counts else 'an agent'} accepts {each.id[:4]}"
                 self.require(not each.ended, ENDED, detail)
-                if each.under in self.heirs:
+                # A stated limit: an agent asks only for the marks of the service's signer.
+                if each.under in self.heirs and each.counts:
                     self.require(not any(map(self.is_inherited, each.revoked_by)), ENDED, detail)
+                    self.require(each.stopped_by.isdisjoint(self.chain(each.under)), ENDED, detail)
                 self.require(each.wanted, WANTED, detail)
                 self.require(self.is_inherited(each.signer) and each.signer not in self.robbed, ENTITLED, detail)
                 self.require(each.signer in self.chain(each.under), ENTITLED, detail)
@@ -140,9 +148,11 @@ class Story:
             self.require(error.reason in may_fail or len(self.cluster.withheld) > withheld, WORKS, error.message)
             return False
         for each in filter(covers, self.rights):
-            if by_id and each.grant:
+            if by_id:
                 each.revoked_by |= {self.controller}
-            # A stated limit: other commands do not reach an identity that their signer inherits later.
+            elif each.manifest and self.is_lost(each.under):
+                each.stopped_by |= {self.controller}
+            # A stated limit: a push or removal does not reach an identity that their signer inherits later.
             if self.is_inherited(each.under):
                 each.wanted = False
                 # A stated limit: the owner's own key can list a right of release 0.2, unless its id was revoked.
