@@ -150,7 +150,11 @@ def open_checkpoint(data: bytes, log: LogKeys) -> SignedCheckpoint:
             expected=log.origin,
             actual=ascii(checkpoint.origin),
         )
-    return SignedCheckpoint(checkpoint, note, verify_log_lines(note, checkpoint, (log.ed25519, log.ml_dsa_44)))
+    keys = log.ed25519, log.ml_dsa_44
+    signed_at, ids = verify_log_lines(note, checkpoint, keys), {key.key_id for key in keys}
+    # Anyone could add lines with the log's name, until no cosignature fits into the note.
+    lines = tuple(line for line in note.signatures if line.name != log.origin or line.key_id in ids)
+    return SignedCheckpoint(checkpoint, note if lines == note.signatures else Note(note.text, lines), signed_at)
 
 
 class LogSigner:

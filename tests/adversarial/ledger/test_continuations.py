@@ -27,7 +27,10 @@ from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.release.delegates import Delegates
 from keyquorum_custodian.server.calls.collateral import CollateralService
+from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
+from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest
+from tests.adversarial.ceremonies.test_drill_documents import following
 from tests.support import ceremonies
 from tests.support.custodian import build_committee, new_roster
 from tests.support.ledger import MemoryLog
@@ -184,6 +187,31 @@ def test_a_continuation_that_drops_a_revocation_does_not_undo_it_even_with_appro
     assert node.changes.decided(ended(owner, GRANT)) is None
     enter_offers(committee, "ch-1")
     vouch(committee)
+    assert knowing_decided(committee, change) == set(committee.ids)
+
+
+def test_lost_changes_that_a_coordinator_has_padded_are_offered_in_parts(committee, monkeypatch):
+    page = 64 << 10
+    monkeypatch.setattr(f"{LedgerCopiesService.__module__}.PAGE_BYTES", page)
+    withhold_decisions(committee)
+    decided, change = list(committee.ledger.contents), None
+    for subject in "abcdef":
+        change = following(committee, change, subject * 64)
+        committee.ledger.enter(change.ljust(page * 3 // 4))
+        vouch(committee)
+    continue_log(committee, last(committee.ledger), decided)
+    vouch(committee)
+    for node in committee.nodes.values():
+        approve(node, "continuation")
+    vouch(committee)
+    service = LedgerCopiesService(committee.nodes["ch-1"], None)
+    for _ in range(6):
+        answer = asyncio.run(service.Newest(NewestRequest(offers=True), None))
+        size = answer.ByteSize()
+        assert size <= 2 * page
+        for each in answer.offers:
+            committee.ledger.enter(each)
+        vouch(committee)
     assert knowing_decided(committee, change) == set(committee.ids)
 
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -20,6 +20,7 @@ from keyquorum_coordinator import migrations
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
 from keyquorum_coordinator.ledger.outbox import find_request_ids
 from keyquorum_coordinator.ledger.restoring import recovery
+from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
 from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.setup import open_log, restore_leaves
 from keyquorum_coordinator.ledger.stores.leaf_store import LeafRow
@@ -29,9 +30,12 @@ from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_core.leaves.continuation import follow_continuation
+from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, open_checkpoint
+from keyquorum_core.ledger.notes import MAX_SIGNATURES, NoteSignature
 from keyquorum_core.ledger.replay import plan
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ledger.copies import FILE
+from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
@@ -339,6 +343,56 @@ def test_an_interrupted_continuation_goes_on(tmp_path: Path) -> None:
     first, again = (continue_log(config, jobs, now=now, anyway=True) for now in (1, 2))
     jobs.close()
     assert (again.keys, again.leaves) == (first.keys, first.leaves)
+
+
+def filled(signed: SignedCheckpoint, name: str) -> bytes:
+    """The note with so many invented lines of this name that no cosignature fits."""
+    lines = (NoteSignature(name, number.to_bytes(4), b"invented") for number in range(MAX_SIGNATURES - 2))
+    return bare(signed).with_signatures(*lines).encode()
+
+
+async def test_custodians_answer_after_a_coordinator_has_sent_a_full_note(scene: Scene) -> None:
+    async with scene.coordinator() as running:
+        await scene.add(running, 3)
+    with closing(open_log(scene.config)) as log:
+        log.add([(b"last", leaf(3))])
+        for node in scene.committee.nodes.values():
+            old, note = node.witness.size, filled(log.latest, log.keys.origin)
+            node.witness.update(CheckpointUpdate(old, log.consistency(old, log.size), note))
+    async with scene.coordinator() as running:
+        await scene.release(running)
+
+
+async def test_one_custodian_cannot_stop_a_restore_with_a_full_note(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup = scene.dump()
+    async with scene.coordinator() as running:
+        await scene.add(running, 3)
+        keys = running.server.sequencer.keys
+    scene.restore(backup)
+    liar = scene.committee.nodes["ch-1"].witness
+    note = filled(open_checkpoint(liar.newest(liar.log), keys), "another")
+    monkeypatch.setattr(liar, "newest", lambda _: note)
+    decide = Confirmation._decide
+
+    async def with_all_answers(self: Confirmation, server: str) -> bool:
+        return len(self._known) == len(scene.committee.ids) and await decide(self, server)
+
+    monkeypatch.setattr(Confirmation, "_decide", with_all_answers)
+    async with scene.coordinator() as running:
+        await scene.release(running)
+
+
+async def test_one_custodian_cannot_fill_the_memory_with_copies(tmp_path: Path) -> None:
+    config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
+    liar, count = AsyncMock(id="liar"), 200
+    liar.ledger_copies.Read.return_value = Mock(leaves=[bytes(1 << 20)])
+    with closing(open_log(config)) as log:
+        restoring = recovery.Recovery(log, lambda found: [None] * len(found))
+        target = Mock(checkpoint=Mock(size=count, root=bytes(32)))
+        assert not await restoring.run(target, [recovery.Holder(liar, 0, count)])
+    assert liar.ledger_copies.Read.call_count <= 65
 
 
 @pytest.mark.parametrize("lie", [b"{}", bytes(70_000)], ids=["small", "huge"])

@@ -17,7 +17,7 @@ import grpc.aio
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.ledger.log import Log
 from keyquorum_coordinator.ledger.setup import RequestIds
-from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, log_name
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -27,6 +27,8 @@ __all__ = ["Holder", "Recovery", "uninterrupted"]
 
 _ANSWER_SECONDS: Final = 10.0
 _SECONDS_PER_LEAF: Final = 0.01
+_MAX_BYTES: Final = 64 << 20
+"""An honest custodian keeps no more copies."""
 _T = TypeVar("_T")
 
 _log = logger()
@@ -88,7 +90,7 @@ class Recovery:
 
     async def _read(self, link: Link, first: int, end: int) -> list[bytes]:
         out: list[bytes] = []
-        began = time.monotonic()
+        began, size = time.monotonic(), 0
         while first + len(out) < end:
             # A lying custodian could send one leaf at a time, each just in time, so that the others are never asked.
             if time.monotonic() - began > _ANSWER_SECONDS + len(out) * _SECONDS_PER_LEAF:
@@ -100,8 +102,13 @@ class Recovery:
                 raise from_rpc_error(error, link.id) from None
             if not found.leaves:
                 break
-            out += found.leaves
-        return out[: end - first]
+            leaves = found.leaves[: end - first - len(out)]
+            size += sum(map(len, leaves))
+            # It could fill this coordinator's memory at each start, because only all leaves together can be verified.
+            if size > _MAX_BYTES:
+                raise RefusedError(Reason.TOO_LARGE, f"{link.id} sends more copies than a custodian keeps")
+            out += leaves
+        return out
 
     async def _add(self, first: int, leaves: Sequence[bytes], target: SignedCheckpoint, source: str) -> bool:
         try:

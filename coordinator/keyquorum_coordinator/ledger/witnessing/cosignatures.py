@@ -128,9 +128,9 @@ def together(signed: SignedCheckpoint, others: Iterable[SignedCheckpoint]) -> Si
     """The checkpoint with the cosignatures in other notes about it, as many as fit into a note."""
     lines = {line for each in others for line in each.note.signatures if line.name != signed.checkpoint.origin}
     names = sorted({line.name for line in lines})[:_IN_ONE_NOTE]
-    return bare(signed).with_signatures(
-        *sorted((line for line in lines if line.name in names), key=lambda line: (line.name, line.key_id))
-    )
+    by_name = (sorted((line for line in lines if line.name == name), key=lambda line: line.key_id) for name in names)
+    # A cosignature has two lines. A lying custodian could add more than a note can hold.
+    return bare(signed).with_signatures(*(line for each in by_name for line in each[:2]))
 
 
 def merged(cosigned: Iterable[Cosigned]) -> list[SignedCheckpoint]:

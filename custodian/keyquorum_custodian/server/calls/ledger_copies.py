@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from itertools import accumulate
 from typing import Any, Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -22,11 +23,18 @@ from keyquorum_protos.v1 import ledger_copies_pb2_grpc as rpc
 from keyquorum_protos.v1.changes_pb2 import Question
 from keyquorum_runtime.outlook.subjects import split_handles
 from keyquorum_runtime.rpc.changes import read_question
+from keyquorum_runtime.rpc.paging import PAGE_BYTES
 
 __all__ = ["LedgerCopiesService"]
 
 _Context = Any
 _GATHER_SECONDS: Final = 0.2
+
+
+def _first_page(offers: Iterable[bytes]) -> list[bytes]:
+    """A hostile coordinator can have padded changes, so that no offer would arrive. The rest is offered later."""
+    offers = list(offers)
+    return [each for each, size in zip(offers, accumulate(map(len, offers)), strict=True) if size <= PAGE_BYTES]
 
 
 class LedgerCopiesService(rpc.LedgerCopiesServicer):
@@ -67,7 +75,8 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
         if request.offers:
             self._node.restore_state.require_proved()
             self._reader.require_complete()
-            return pb.NewestResponse(offers=[content for each in self._node.changes.offers for content in each()])
+            offers = [content for each in self._node.changes.offers for content in _first_page(each())]
+            return pb.NewestResponse(offers=offers)
         note = self._witness.newest(request.log)
         first, end = await asyncio.to_thread(self._copies.range, request.log)
         return pb.NewestResponse(checkpoint=note, first=first, end=end, read=self._reader.read)
