@@ -13,6 +13,8 @@ import grpc.aio
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
+from keyquorum_core.ceremony.make import MAX_CERTIFICATE
+from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -34,6 +36,7 @@ async def fetch_certificate(
     for link in links.values():
         try:
             envelope = (await link.ceremonies.GetCertificate(request, timeout=_TIMEOUT)).certificate
+            envelope = await asyncio.to_thread(compact, envelope, MAX_CERTIFICATE)
             found = await asyncio.to_thread(peek_certificate, envelope)
             if (found.plan.key_id, found.plan.epoch) != (key_id, epoch) or digest not in ("", found.digest):
                 continue

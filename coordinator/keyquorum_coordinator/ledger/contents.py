@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import json
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final
 
@@ -26,6 +25,7 @@ from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH
 from keyquorum_core.changes.rules import MAX_CONTENT, name_of
 from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -285,7 +285,7 @@ async def unpadded(envelope: bytes) -> bytes:
     """A stored envelope as callers get it. Anyone can add white space to one, until a few fill a whole answer."""
     if len(envelope) <= _SMALL:
         return envelope
-    return await asyncio.to_thread(lambda: json.dumps(json.loads(envelope), separators=(",", ":")).encode())
+    return await asyncio.to_thread(compact, envelope, MAX_CONTENT)
 
 
 def _row(content: bytes, now: int) -> ChangeRow:

@@ -17,7 +17,7 @@ from typing import Any, NoReturn
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Fields", "canonical", "is_canonical_base64", "loads"]
+__all__ = ["Fields", "canonical", "compact", "is_canonical_base64", "loads"]
 
 # The last quote is optional. Otherwise a string without an end is searched again from each quote in it, for hours.
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"?', re.DOTALL)
@@ -25,6 +25,7 @@ _HEX = re.compile(r"[0-9a-f]*")
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f]")
 _BRACKET = re.compile(rb"[\[\]{}]")
 _SPLIT_BYTES = 1 << 18
+_HARMLESS_BYTES = 1 << 16
 _MAX_INTEGER = 2**53 - 1  # the range of exact integers in I-JSON, which RFC 8785 §3.2.2.3 requires
 
 
@@ -51,6 +52,19 @@ def loads(data: bytes, what: str, *, max_bytes: int = 1 << 20, max_depth: int = 
     except (ValueError, RecursionError) as error:
         raise MalformedError(Reason.MALFORMED, f"{what} is not JSON", actual=type(error).__name__) from None
     return parsed
+
+
+def compact(data: bytes, max_bytes: int) -> bytes:
+    """JSON without needless white space and escapes. Small data stays as it is, and so does what :func:`loads` refuses.
+
+    Anyone can pad a signed envelope until it is too large for its next reader. So use this before storing one."""
+    if len(data) <= _HARMLESS_BYTES or not any(each in data for each in b" \t\r\n\\"):
+        return data
+    try:
+        parsed = loads(data, "an envelope", max_bytes=max_bytes)
+    except MalformedError:
+        return data
+    return json.dumps(parsed, separators=(",", ":"), ensure_ascii=False).encode()
 
 
 @lru_cache(maxsize=256)  # making a decoder takes longer than reading a small document

@@ -38,7 +38,7 @@ from keyquorum_core.ceremony.states import Kind, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.encoding.strict_json import Fields, compact, loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.canary import Falsify
@@ -329,7 +329,7 @@ class Making:
         # Otherwise a coordinator could give some custodians an epoch that the others never see.
         if seat.changes.cluster_id:
             seat.require_decided(found)
-        await self._enter(found, certificate, row, durable)
+        await self._enter(found, compact(certificate, make.MAX_CERTIFICATE), row, durable)
 
     def _lost(self, row: CeremonyRow) -> StateError:
         return StateError(

@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
 
-from keyquorum_core.ceremony.make import EpochCertificate, refused
+from keyquorum_core.ceremony.make import MAX_CERTIFICATE, EpochCertificate, refused
 from keyquorum_core.ceremony.parts import SealedPart, shared_indices
 from keyquorum_core.ceremony.plan import CeremonyPlan, check_plan
 from keyquorum_core.ceremony.rebuild import (
@@ -30,6 +30,7 @@ from keyquorum_core.ceremony.rebuild import (
 )
 from keyquorum_core.ceremony.states import MAKING, Kind, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import RosterCustodian
@@ -318,7 +319,7 @@ class Rebuilding:
         plan = found.plan
         followed = store.followed_at(plan.key_id, plan.epoch)
         state = ACTIVE if followed is None else RETIRED
-        epoch = EpochRow(plan.key_id, plan.epoch, plan.ceremony_id, envelope, state, followed)
+        epoch = EpochRow(plan.key_id, plan.epoch, plan.ceremony_id, compact(envelope, MAX_CERTIFICATE), state, followed)
         held = await seat.work(hold, found, epoch, dict(sorted(seeds.items())), seat.me)
         # The epoch could have been destroyed while the gifts were opened.
         seat.require_not_erased(plan.key_id, plan.epoch)

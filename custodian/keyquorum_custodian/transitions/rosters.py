@@ -8,10 +8,11 @@ from contextlib import suppress
 from typing import Final
 
 from keyquorum_core.changes.handover import sign_handover
-from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.rules import MAX_CONTENT, name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, RefusedError
 from keyquorum_core.operators.roster import (
     MAX_ROSTER,
@@ -136,7 +137,7 @@ class Rosters:
         """The ledger's rosters after the one in use, the oldest first."""
         chain, size = [], MAX_INTEGER
         while (found := self._changes.at(ROSTER.tag, size)) and int(found.means) > self._roster.version:
-            chain.append(found.content)
+            chain.append(compact(found.content, MAX_CONTENT))
             size = found.index
         return chain[::-1]
 

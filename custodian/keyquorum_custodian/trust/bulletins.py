@@ -27,6 +27,7 @@ from typing import Any, Generic, TypeVar, cast
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type
+from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import (
     CHANGE_TYPE,
@@ -303,6 +304,8 @@ class Bulletins:
         Raises the reason if the document is refused.
         """
         slot = self._slots[kind.name]
+        # With a padded file, the coordinator could make every later review fail.
+        envelope = compact(envelope, MAX_BULLETIN_ENVELOPE)
         accepted = await self._judge(slot, envelope, int(self._clock()), work, source)
         slot.problem = None
         # The keystore already has the document. If the file stays outdated, warnings() reports it.

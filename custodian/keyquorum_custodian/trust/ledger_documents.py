@@ -14,6 +14,7 @@ from typing import Final
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, BulletinKind, peek_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND
@@ -192,7 +193,7 @@ class LedgerDocuments:
             return
         path = self._review.file(followed.kind.name, LEDGER)
         if digest:
-            replace_file(path, self._changes.content(digest))
+            replace_file(path, compact(self._changes.content(digest), MAX_BULLETIN_ENVELOPE))
         else:
             path.unlink(missing_ok=True)
         followed.shown = digest
