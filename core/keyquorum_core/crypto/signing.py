@@ -448,9 +448,10 @@ def keep_signatures(
     kept = {}
     for signer in sorted(signers, key=lambda each: each.fingerprint):
         hints = f"{signer.fingerprint[:16]}/ed25519", f"{signer.fingerprint[:16]}/ml-dsa-65"
-        for first, second in pairs:
-            if (first[0], second[0]) == hints and not signer.verifies(message, first[1], second[1]):
-                kept[signer] = first, second
+        # No signature covers the hints, so they only decide which pair is tried first.
+        for first, second in sorted(pairs, key=lambda pair: (pair[0][0], pair[1][0]) != hints):
+            if not signer.verifies(message, first[1], second[1]):
+                kept[signer] = (hints[0], first[1]), (hints[1], second[1])
                 break
     return frozenset(kept), _envelope(payload_type, payload, [entry for pair in kept.values() for entry in pair])
 

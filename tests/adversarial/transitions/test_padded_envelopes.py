@@ -80,6 +80,14 @@ def test_a_custodian_of_a_board_follows_a_padded_roster(scene):
     assert installs(scene, roster)
 
 
+def test_a_custodian_of_a_board_follows_a_roster_without_hints(scene):
+    changed = json.loads(roster := second_roster(scene))
+    for each in changed["signatures"]:
+        del each["keyid"]
+    scene.enter(json.dumps(changed).encode())
+    assert installs(scene, roster)
+
+
 def test_no_epoch_is_stored_with_a_padded_certificate(five):
     """Each backup would have it, and a packed result has no room for it."""
     certificate = Make.rotate(five, "key-1", present=five.ids[1:]).confirm().certificate
