@@ -121,7 +121,7 @@ _SERVICES = tuple(
 _MAX_RECEIVE = (4 << 20) + (64 << 10)  # the largest message has an evidence document and its presentation
 _MAX_CALLS = 1024  # of each role
 _MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one
-_ANSWER_LEAVES = 0.02  # seconds
+_ANSWER_LEAVES = 0.05  # seconds
 _SWEEP_SECONDS = 1.0
 _MEASURE_SECONDS = 5.0
 _OUTLOOK_SECONDS = 30.0
@@ -507,11 +507,18 @@ class CoordinatorServer:
     def _ceremony_ended(self, leaves_work: bool) -> None:
         # The caller's answer goes first. If the process ends meanwhile, the next start does this work.
         later = asyncio.get_running_loop().call_later
-        later(_ANSWER_LEAVES, self.outbox.wake)
+        later(_ANSWER_LEAVES, self._report_ceremonies)
         self.tending.notices.changed()
         if leaves_work:  # a round reads all epochs, and would slow down the next rotation
             later(_ANSWER_LEAVES, self.tending.wake)
         self.sealing_keys.wake()
+
+    def _report_ceremonies(self) -> None:
+        """Ceremonies that follow each other share a checkpoint for their reports. These leaves decide nothing."""
+        if self.ceremonies.running:
+            self.outbox.tidy_soon()
+        else:
+            self.outbox.wake()
 
     async def _resume(self) -> None:
         with contextlib.suppress(TimeoutError):

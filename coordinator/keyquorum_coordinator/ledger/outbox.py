@@ -113,8 +113,8 @@ class Outbox:
             await self._forget([name])
 
     def tidy_soon(self) -> None:
-        """Continue within a second. The caller appends its own leaf, which then leaves the outbox with the next ones.
-        This saves two transactions."""
+        """Continue within a second, so that several leaves share their transactions. A caller that cannot wait appends
+        its leaf itself."""
         if self._tidying is None:
             self._tidying = asyncio.get_running_loop().call_later(_TIDY_SECONDS, self.wake)
 

@@ -78,7 +78,7 @@ async def until(done: Callable[[], Any]) -> None:
 async def leaves(scene: CeremonyScene) -> list[Ceremony]:
     """What the ledger shows of ceremonies."""
     sequencer, database = scene.running.server.sequencer, scene.running.server.database
-    for _ in range(200):
+    for _ in range(1500):
         if not await database.read(lambda session: session.scalars(select(OutboxRow.number)).all()):
             break
         await asyncio.sleep(0.02)
@@ -110,6 +110,12 @@ async def test_only_a_rotation_that_leaves_work_asks_for_maintenance_at_once(sce
     await scene.down("is-1")
     await scene.run(await scene.plan(Kind.ROTATE))
     assert told == [False, True]
+
+
+async def test_a_ceremonys_leaf_enters_also_while_another_one_keeps_running(scene, monkeypatch):
+    monkeypatch.setattr(type(scene.running.server.ceremonies), "running", 1)
+    await scene.generate()
+    assert [leaf.kind for leaf in await leaves(scene)] == ["generate"]
 
 
 async def test_an_absent_custodian_is_stale_and_repaired_when_it_is_back(scene: CeremonyScene) -> None:
