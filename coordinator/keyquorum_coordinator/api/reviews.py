@@ -52,6 +52,7 @@ def _require_room(own: list[RequestRow], size: int) -> None:
             Reason.QUOTA,
             "you have too many requests",
             expected=f"at most {MAX_WAITING} that wait, with {MAX_WAITING_BYTES} bytes, and {MAX_KEPT} in all",
+            actual=f"{len(waiting) + 1} with this one, with {sum(waiting) + size} bytes, and {len(own) + 1} in all",
             next_step="Remove one with `keyquorum grant withdraw ID`. `keyquorum grant review` shows them.",
         )
 

@@ -78,9 +78,17 @@ def as_other(me: Person) -> Person:
     return Person(me.stage, me.other, me.name, me.folder)
 
 
+def make_room(me: Person) -> None:
+    """Withdraws the requests that earlier scenes have left waiting. An owner can have only a few."""
+    for each in me.client.grant_reviews():
+        if (each.kind, each.sender, each.state) == ("request", me.owner, "waiting"):
+            me.client.grant_withdraw(each.id)
+
+
 def requested(me: Person) -> None:
     push(me)
     with as_other(me).connected() as other:
+        make_room(other)
         data = f"{me.owner}/{me.name}"
         keys = me.stage.layout.root / f"{me.owner}.pub.json"
         folder = job_folder(me, f'[data]\n"{data}" = "/data/set"')

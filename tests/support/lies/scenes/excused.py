@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.lies.scenes.common import Scene, printed
+from tests.support.lies.scenes.common import Scene, job_folder, printed
 from tests.support.lies.scenes.jobs import fetch_packed, pack, run_job, run_packed, unpack
 from tests.support.lies.stage import Person
 
@@ -17,7 +17,18 @@ def _fetched(me: Person) -> None:
     fetch_packed(me)
 
 
+def _job_with_data(me: Person) -> None:
+    me.facts.job = job_folder(me, '[data]\n"bob/cohort" = "/data/set"')
+
+
 _LOCAL = [
+    Scene(
+        prepare=_job_with_data,
+        ways={
+            "grant_digest": lambda me: me.client.grant_digest(me.facts.job),
+            "grant digest": printed("grant digest {job}"),
+        },
+    ),
     Scene(
         ways={
             "age identity": printed("age identity"),

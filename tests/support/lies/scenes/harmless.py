@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from tests.support.cluster import KEY
 from tests.support.lies.scenes.common import IDLE, Harmless, Way, fetch, first_line, job_folder, printed, text_file
-from tests.support.lies.scenes.data_sets import as_other, granted, push, requested
+from tests.support.lies.scenes.data_sets import as_other, granted, make_room, push, requested
 from tests.support.lies.scenes.files import under_a_data_key
 from tests.support.lies.scenes.jobs import run_job
 from tests.support.lies.scenes.services import served_once
@@ -35,6 +35,7 @@ def _cancelled(me: Person) -> None:
 
 
 def _to_ask_for(me: Person) -> None:
+    make_room(me)
     with as_other(me).connected() as other:
         push(other)
     me.facts.data, me.facts.keys = f"{me.other}/{me.name}", me.stage.layout.root / f"{me.other}.pub.json"
@@ -147,8 +148,7 @@ HARMLESS = [
         prepare=_to_ask_for,
         ways={
             "grant_request": _ask,
-            "grant_digest": lambda me: me.client.grant_digest(me.facts.job),
-            **_commands("grant request {data} {job} --identity {keys}", "grant digest {job}"),
+            **_commands("grant request {data} {job} --identity {keys}"),
         },
     ),
     Harmless(prepare=_asked, ways={"grant_reviews": lambda me: me.client.grant_reviews()}),
@@ -163,5 +163,9 @@ HARMLESS = [
     Harmless(
         prepare=requested, ways={"grant_refuse": lambda me: me.client.grant_refuse(me.facts.request, "no")}, once=True
     ),
-    Harmless(prepare=_held_for_both, ways={"grant_show": lambda me: me.client.grant_show(me.facts.id, to=me.other)}),
+    Harmless(
+        prepare=_held_for_both,
+        ways={"grant_show": lambda me: me.client.grant_show(me.facts.id, to=me.other)},
+        own=False,
+    ),
 ]
