@@ -5,6 +5,8 @@ released the job's key in time, or if the request contains that leaf. The coordi
 could write a false one. Therefore the leaf's index must also be below the ledger's size at the end of the epoch's grace
 period. A quorum's cosignatures prove that size, and this custodian stores it when it learns it.
 
+A custodian that learns of the rotation or of that size late gives no grace: the leaf must be before the certificate's.
+
 A service can outlast its log. It also began in time if its owner listed it before the next epoch's certificate entered
 the ledger.
 """
@@ -14,9 +16,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.epochs import Span, key_topic
 from keyquorum_core.changes.owners import ServiceValue
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
@@ -33,6 +37,16 @@ __all__ = ["NO_FIRST_LEAF", "START_GRACE", "FirstLeaf", "JobStarts"]
 START_GRACE: Final = 300
 """Grace period in seconds: jobs may still begin on an epoch after it was retired, because owners learn of the next one
 late."""
+_LATE: Final = 3600
+"""After this many seconds, a custodian's own time and closing size say too little about a rotation."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Retirement:
+    """The leaf of the certificate that retired an epoch, and the date of its plan."""
+
+    index: int
+    ordered_at: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +66,7 @@ class JobStarts:
 
     def __init__(self, keystore: Keystore, epochs: Epochs, witness: Witness, changes: Changes) -> None:
         self._changes = changes
-        self._retirements: dict[tuple[str, int], int] = {}
+        self._retirements: dict[tuple[str, int], _Retirement] = {}
         self._keystore = keystore
         self._epochs = epochs
         self._witness = witness
@@ -76,8 +90,11 @@ class JobStarts:
         """
         if epoch.retired_at is None:
             return
-        deadline = epoch.retired_at + START_GRACE
-        if now <= deadline or self._answered(job_id, deadline) or self._was_listed(epoch, signed, subject, deadline):
+        deadline, missed = epoch.retired_at + START_GRACE, self._missed(epoch)
+        # A coordinator could cut this custodian off, and so move the grace period to any later day.
+        if now <= deadline and missed is None:
+            return
+        if self._answered(job_id, deadline) or self._was_listed(epoch, signed, subject, deadline):
             return
         if not first.leaf:
             raise _too_late(epoch, deadline, "the request does not show when the job began")
@@ -99,6 +116,8 @@ class JobStarts:
         # In a later log, a new job can have a low index.
         if log != self._witness.log:
             raise _too_late(epoch, deadline, "a first ledger entry in a later ledger")
+        if missed is not None:
+            size = min(size, self._size_without_grace(missed))
         # The coordinator could write an early time into a late leaf.
         if first.inclusion.index >= size:
             raise _too_late(
@@ -111,6 +130,8 @@ class JobStarts:
             return
         if self._was_listed(epoch, signed, subject, deadline):
             return
+        if (missed := self._missed(epoch)) is not None:
+            deadline = min(deadline, self._changes.before(missed.index + 1)[1])
         log, _ = self._closed.get((epoch.key_id, epoch.epoch), (self._witness.log, 0))
         if log != self._witness.log or not self._changes.log_began_at() <= signed.issued_at <= deadline:
             raise StateError(
@@ -122,28 +143,41 @@ class JobStarts:
 
     def _was_listed(self, epoch: HeldEpoch, signed: Manifest, subject: bytes, deadline: int) -> bool:
         """Whether this is a service that was in its owner's list when the ledger retired the epoch."""
-        if signed.options.service is None or (retirement := self._retirement(epoch)) is None:
+        if signed.options.service is None or (retirement := self._retirement(epoch.key_id, epoch.epoch)) is None:
+            return False
+        if retirement.index >= self._changes.stated_size:
             return False
         topic = Topic(ServiceValue.KIND, signed.service.name, signed.owner_identity)
-        listing = self._changes.at(topic.tag, retirement)
+        listing = self._changes.at(topic.tag, retirement.index)
         # An owner could list a new service under a retired epoch whose seeds were stolen.
         if listing is None or revocation_id(subject) not in ServiceValue.of(listing.content).ids:
             return False
         # After a continuation that lost the certificate, a late list could enter before it.
         return self._changes.before(listing.index + 1)[1] <= deadline
 
-    def _retirement(self, epoch: HeldEpoch) -> int | None:
-        """The leaf of the decided certificate that retired the epoch."""
-        where, tag = (epoch.key_id, epoch.epoch), key_topic(epoch.key_id).tag
-        if where in self._retirements:
-            return self._retirements[where]
-        size = decided = self._changes.stated_size
-        while (found := self._changes.at(tag, size)) is not None and Span.parse(found.means).last > epoch.epoch:
+    def _retirement(self, key_id: str, epoch: int) -> _Retirement | None:
+        """The certificate that retired the epoch. It may be undecided."""
+        if (key_id, epoch) in self._retirements:
+            return self._retirements[key_id, epoch]
+        tag, size, following = key_topic(key_id).tag, MAX_INTEGER, None
+        while (found := self._changes.at(tag, size)) is not None and Span.parse(found.means).last > epoch:
             # The epoch was retired before the ledger had any certificate of its key.
-            if Span.parse(found.means).first > epoch.epoch + 1:
+            if Span.parse(found.means).first > epoch + 1:
                 return None
-            size = found.index
-        return self._retirements.setdefault(where, size) if size < decided else None
+            size, following = found.index, found
+        if following is None:
+            return None
+        ordered_at = peek_certificate(following.content).plan.created_at
+        return self._retirements.setdefault((key_id, epoch), _Retirement(size, ordered_at))
+
+    def _missed(self, epoch: HeldEpoch) -> _Retirement | None:
+        """The retirement, if this custodian may have learned of it late. It cannot tell that from a slow ceremony."""
+        found = self._retirement(epoch.key_id, epoch.epoch)
+        return found if found is not None and (epoch.retired_at or 0) > found.ordered_at + _LATE else None
+
+    def _size_without_grace(self, retirement: _Retirement) -> int:
+        # A later log could have new jobs before the certificate that it repeats.
+        return retirement.index if self._changes.log_began_at() <= retirement.ordered_at else 0
 
     def _answered(self, job_id: str, deadline: int) -> bool:
         """Whether this custodian released the job's key to the owner or to a worker by ``deadline``."""
@@ -163,11 +197,15 @@ class JobStarts:
         over = [where for where, end in self._open.items() if time > end]
         if not over:
             return
-        closed = self._witness.log, size
+        closed = dict.fromkeys(over, (self._witness.log, size))
+        for where in over:
+            # A coordinator could cut this custodian off after the rotation, and enter jobs with false times meanwhile.
+            if time > self._open[where] + _LATE and (found := self._retirement(*where)) is not None:
+                closed[where] = self._witness.log, self._size_without_grace(found)
         with self._keystore.transaction():
-            for where in over:
-                self._keystore.change("INSERT OR IGNORE INTO closed_epochs VALUES (?, ?, ?, ?)", *where, *closed)
-        self._closed |= dict.fromkeys(over, closed)
+            for where, value in closed.items():
+                self._keystore.change("INSERT OR IGNORE INTO closed_epochs VALUES (?, ?, ?, ?)", *where, *value)
+        self._closed |= closed
         for where in over:
             del self._open[where]
 

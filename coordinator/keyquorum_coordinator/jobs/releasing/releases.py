@@ -366,8 +366,10 @@ class Releases:
     async def _show_start(self, job: StoredJob, request: pb.ReleaseRequest) -> None:
         """Add the job's submission leaf to the request if a custodian reports the job's epoch as retired. A retired
         epoch only serves jobs that were submitted before its retirement."""
-        where = job.key_id, job.epoch
-        if all(link.keys.get(where) != "retired" for link in self._fanout.links.values()):
+        where, options = (job.key_id, job.epoch), facts_of(job).manifest.options
+        # Reports can be seconds old, and custodians know a job with a sealed key from no release to its owner.
+        is_unknown = options.sealed_key and options.service is None
+        if not is_unknown and all(link.keys.get(where) != "retired" for link in self._fanout.links.values()):
             return
         try:
             found = await self._sequencer.find(request_id(JobSubmitted.TYPE, job.job_id))
