@@ -10,6 +10,8 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_core.changes.approvals import ApprovalRequest
+from keyquorum_core.changes.owners import open_owners
+from keyquorum_core.errors import KeyquorumError
 
 __all__ = ["approval_requests"]
 
@@ -44,6 +46,16 @@ def approval_requests(name: str, delegate: str, now: int, session: Session) -> d
         if delegate and (request.owner, request.delegate) != (name, delegate):
             continue
         if now < request.not_after and name in (request.owner, *request.to):
-            found[row.digest] = row.content
             room -= size
+            # One lying custodian could hide every request, by offering a copy of it with false signatures.
+            if row.digest not in found or _is_signed(row.content):
+                found[row.digest] = row.content
     return found
+
+
+def _is_signed(content: bytes) -> bool:
+    try:
+        open_owners(content)
+    except KeyquorumError:
+        return False
+    return True

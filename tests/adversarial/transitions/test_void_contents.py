@@ -5,6 +5,8 @@ from dataclasses import replace
 from functools import partial
 from unittest.mock import AsyncMock
 
+import pytest
+
 from keyquorum_coordinator.ledger import approval_requests as requests
 from keyquorum_coordinator.ledger.heirs import Heirs
 from keyquorum_coordinator.ledger.teams import Teams
@@ -63,6 +65,18 @@ async def test_offered_requests_for_approvals_do_not_hide_a_true_one(lying, monk
     await lying.changes.take_offers()
     await lying.changes.append(true)
     assert true in (await lying.database.read(partial(requests.approval_requests, "alice", "", 1))).values()
+
+
+@pytest.mark.parametrize("recovered", [False, True])
+@pytest.mark.parametrize("size", [0, 20_000])
+async def test_a_copy_without_signatures_does_not_hide_a_request_for_approvals(lying, size, recovered):
+    asker = Identity.generate()
+    value = ApprovalRequest(owner="bob", identity=asker.public, to=("alice",), reason="?", not_after=9, document=b"{}")
+    true = document(lying.roster, value.KIND, value.body(), asker)
+    await lying.contents.keep(true, limited=not recovered)
+    lying.offers = [document(lying.roster, value.KIND, value.body()).ljust(size)]
+    await lying.changes.take_offers()
+    assert list((await lying.database.read(partial(requests.approval_requests, "alice", "", 1))).values()) == [true]
 
 
 async def test_padded_documents_fit_into_one_answer(scene):
