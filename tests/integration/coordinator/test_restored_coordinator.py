@@ -22,6 +22,7 @@ from keyquorum_coordinator.ledger.outbox import find_request_ids
 from keyquorum_coordinator.ledger.restoring import recovery
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
 from keyquorum_coordinator.ledger.restoring.continuing import continue_log
+from keyquorum_coordinator.ledger.restoring.newest_file import read_newest
 from keyquorum_coordinator.ledger.setup import open_log, restore_leaves
 from keyquorum_coordinator.ledger.stores.leaf_store import LeafRow
 from keyquorum_coordinator.storage.change_table import ChangeRow
@@ -382,6 +383,34 @@ async def test_one_custodian_cannot_stop_a_restore_with_a_full_note(
     monkeypatch.setattr(Confirmation, "_decide", with_all_answers)
     async with scene.coordinator() as running:
         await scene.release(running)
+
+
+@pytest.mark.parametrize("lie", ["invented names", "false signatures"])
+async def test_one_custodian_cannot_say_who_has_accepted_a_checkpoint(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, lie: str
+) -> None:
+    backup, trust = scene.dump(), scene.committee.roster.log_trust()
+    async with scene.coordinator() as running:
+        await scene.add(running, 3)
+    scene.restore(backup)
+    monkeypatch.setattr(recovery.Recovery, "run", AsyncMock(return_value=False))
+    lines = [NoteSignature(f"a{number}", bytes(4), b"invented") for number in range(7)]
+    if lie == "false signatures":
+        lines = [NoteSignature(key.name, key.key_id, bytes(72)) for keys in trust.witnesses.values() for key in keys]
+    liar = scene.committee.nodes["ch-1"].witness
+    note = bare(trust.open(liar.newest(liar.log))).with_signatures(*lines).encode()
+    monkeypatch.setattr(liar, "newest", lambda _: note)
+    decide = Confirmation._decide
+
+    async def with_all_answers(self: Confirmation, server: str) -> bool:
+        return len(self._known) == len(scene.committee.ids) and await decide(self, server)
+
+    monkeypatch.setattr(Confirmation, "_decide", with_all_answers)
+    honest = set(scene.committee.ids) - {"ch-1"}
+    async with scene.coordinator("behind") as running:
+        assert set(running.server.confirmation.report().newest_by) == {f"demo/{name}" for name in honest}
+    kept = read_newest(scene.config.directory, trust.log)
+    assert trust.look(kept, now=int(time.time())).current.keys() == honest
 
 
 async def test_one_custodian_cannot_fill_the_memory_with_copies(tmp_path: Path) -> None:

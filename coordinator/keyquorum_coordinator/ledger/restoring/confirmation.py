@@ -34,7 +34,7 @@ from keyquorum_coordinator.ledger.restoring.recovery import Holder, Recovery, un
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import together
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError, failure
-from keyquorum_core.ledger.log_keys import SignedCheckpoint, log_name, open_checkpoint
+from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, log_name, open_checkpoint, verify_log_lines
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import LedgerStatus
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -175,7 +175,7 @@ class Confirmation:
         connection, now = link.connections, time.monotonic()
         try:
             found = await link.ledger_copies.Newest(pb.NewestRequest(log=self._name), timeout=_ANSWER_SECONDS)
-            signed = open_checkpoint(found.checkpoint, self._ledger.keys) if found.checkpoint else None
+            signed = self._open(found.checkpoint, link.id) if found.checkpoint else None
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
                 refused = from_rpc_error(error, link.id)
@@ -188,6 +188,18 @@ class Confirmation:
             size = 0 if signed is None else signed.checkpoint.size
             copies = found.first, found.end
             self._known[link.id] = _Known(connection, now, size, signed, copies, not link.restored)
+
+    def _open(self, note: bytes, custodian: str) -> SignedCheckpoint:
+        """The checkpoint, with no other cosignature than a valid one of this custodian.
+
+        A liar could otherwise choose who seems to have accepted it."""
+        signed, trust = open_checkpoint(note, self._ledger.keys), self._fanout.roster.log_trust()
+        keys = () if trust is None else trust.witnesses.get(custodian, ())
+        try:
+            verify_log_lines(signed.note, signed.checkpoint, keys)
+        except KeyquorumError:  # the log's own signatures still prove the checkpoint
+            return bare(signed)
+        return bare(signed).with_signatures(*filter(None, map(signed.note.signature_of, keys)))
 
     # -- deciding -----------------------------------------------------------------------------------------------------
 

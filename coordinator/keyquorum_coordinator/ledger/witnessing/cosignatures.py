@@ -125,12 +125,12 @@ def _rows(session: Session) -> Sequence[tuple[str, bytes]]:
 
 
 def together(signed: SignedCheckpoint, others: Iterable[SignedCheckpoint]) -> SignedCheckpoint:
-    """The checkpoint with the cosignatures in other notes about it, as many as fit into a note."""
+    """The checkpoint with the cosignatures in other notes about it, as many as fit. They must be verified."""
     lines = {line for each in others for line in each.note.signatures if line.name != signed.checkpoint.origin}
     names = sorted({line.name for line in lines})[:_IN_ONE_NOTE]
-    by_name = (sorted((line for line in lines if line.name == name), key=lambda line: line.key_id) for name in names)
-    # A cosignature has two lines. A lying custodian could add more than a note can hold.
-    return bare(signed).with_signatures(*(line for each in by_name for line in each[:2]))
+    return bare(signed).with_signatures(
+        *sorted((line for line in lines if line.name in names), key=lambda line: (line.name, line.key_id))
+    )
 
 
 def merged(cosigned: Iterable[Cosigned]) -> list[SignedCheckpoint]:
