@@ -24,6 +24,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.add_checkpoint import conflict, require_extension
@@ -537,6 +538,11 @@ class Witness:
 
     def _keep(self, seen: StoredCheckpoint) -> StoredCheckpoint:
         """Remember a checkpoint of this custodian's history. Unless it is an earlier one, it becomes the newest."""
+        # No backup can hold such a size. All later backups would fail, also after a continuation.
+        if seen.size > MAX_INTEGER:
+            raise MalformedError(
+                Reason.MALFORMED, "bad size in a checkpoint", expected=f"0…{MAX_INTEGER}", actual=str(seen.size)
+            )
         if seen.size >= self._last.size:
             now = int(self._clock())
             self._store.accept(self._name, seen, now)

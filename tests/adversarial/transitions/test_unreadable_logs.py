@@ -1,6 +1,6 @@
 """Promise: a hostile coordinator cannot leave a log that an honest one can neither serve nor continue."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -9,13 +9,17 @@ from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.storage.database import Database, make_engine
-from keyquorum_core.errors import UnavailableError
-from keyquorum_core.ledger.merkle import MAX_SIZE
+from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.errors import MalformedError, UnavailableError
+from keyquorum_core.ledger.merkle import MAX_SIZE, node_hash
+from keyquorum_core.ledger.proofs import consistency_proof, tree_root
 from keyquorum_core.ledger.tiles import MAX_ENTRY, TILE_WIDTH, EntryBundle
+from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from tests.adversarial.ceremonies.test_spared_epochs import settled
 from tests.adversarial.ledger.test_continuations import GRANT, committee, withdrawal
 from tests.adversarial.promises.test_keys_as_stated import older, scene
 from tests.adversarial.transitions.test_decided_changes_stay import admins_approve_everything, continue_honestly, go_on
+from tests.support.scenes.restoring import back_up
 from tests.support.scenes.transitions import knowing_decided, serving, vouch
 
 __all__ = ["admins_approve_everything", "committee", "older", "scene"]
@@ -66,3 +70,31 @@ async def test_a_checkpoint_of_the_highest_size_does_not_prevent_a_continuation(
     signed = load_log_key(config.path(config.log_key)).sign(MAX_SIZE, bytes(32), int(scene.committee.clock()))
     await go_on(scene, before=lambda: keep_newest(config.directory, signed))
     assert await settled(scene, withdrawal(scene.committee, ends=(GRANT,)))
+
+
+def inflated(log, size):
+    """A consistent checkpoint of any size. The subtrees after the real leaves are invented."""
+
+    def subtree(level, index):
+        if index << level >= log.size:
+            return bytes(32)
+        known = log._nodes.get((level, index))
+        return known or node_hash(subtree(level - 1, 2 * index), subtree(level - 1, 2 * index + 1))
+
+    signed = log.signer.sign(size, tree_root(size, subtree), int(log.clock()))
+    return CheckpointUpdate(log.size, consistency_proof(log.size, size, subtree), signed.encode())
+
+
+@pytest.mark.parametrize("size", [MAX_INTEGER, MAX_INTEGER + 1, MAX_SIZE])
+def test_a_huge_checkpoint_prevents_no_later_backup(committee, size):
+    """Each backup has the last checkpoints of all earlier logs."""
+    assert not vouch(committee)
+    for node in committee.nodes.values():
+        with suppress(MalformedError):
+            node.witness.update(inflated(committee.ledger, size))
+    accepted = {node.witness.size == size for node in committee.nodes.values()}
+    continue_honestly(committee)
+    assert not vouch(committee)
+    assert serving(committee) == set(committee.ids)
+    assert back_up(committee, "ch-1")
+    assert accepted == {size == MAX_INTEGER}
