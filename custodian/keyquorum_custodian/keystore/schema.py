@@ -469,7 +469,12 @@ _V13 = """
 ALTER TABLE releases ADD COLUMN counted INTEGER NOT NULL DEFAULT 1;
 """
 
-_MIGRATIONS = (_V1, _V2, _V3, _V4, _V5, _V6, _V7, _V8, _V9, _V10, _V11, _V12, _V13)
+_V14 = """
+-- 1 if this custodian learned the size long after the grace period. It then gives no grace.
+ALTER TABLE closed_epochs ADD COLUMN late INTEGER NOT NULL DEFAULT 0;
+"""
+
+_MIGRATIONS = (_V1, _V2, _V3, _V4, _V5, _V6, _V7, _V8, _V9, _V10, _V11, _V12, _V13, _V14)
 VERSION = len(_MIGRATIONS)
 
 

@@ -171,6 +171,11 @@ class Changes:
             return 0
         return rosters[0][1].issued_at
 
+    def is_repeated(self, index: int) -> bool:
+        """Whether the change in this leaf is from an earlier log: the roster in force there names another one."""
+        found = self.at(ROSTER.tag, index)
+        return found is None or self.roster is None or peek_roster(found.content).log_key != self.roster.log_key
+
     def log_confirmed_at(self) -> int:
         """The time by which a quorum had said that a roster with this log is decided. 0 if none has."""
         for leaf, roster in self._rosters_of_log():

@@ -66,7 +66,7 @@ class JobStarts:
 
     def __init__(self, keystore: Keystore, epochs: Epochs, witness: Witness, changes: Changes) -> None:
         self._changes = changes
-        self._retirements: dict[tuple[str, int], _Retirement] = {}
+        self._retirements: dict[tuple[str, int], _Retirement | None] = {}
         self._keystore = keystore
         self._epochs = epochs
         self._witness = witness
@@ -74,6 +74,8 @@ class JobStarts:
             (str(key_id), number(epoch)): (str(log), number(size))
             for key_id, epoch, log, size in keystore.select("SELECT key_id, epoch, log, size FROM closed_epochs")
         }
+        late = keystore.select("SELECT key_id, epoch FROM closed_epochs WHERE late")
+        self._closed_late = {(str(key_id), number(epoch)) for key_id, epoch in late}
         self._version = -1
         self._open: dict[tuple[str, int], int] = {}
         """The retired epochs that are not in ``_closed``, with the ends of their grace periods."""
@@ -143,7 +145,7 @@ class JobStarts:
 
     def _was_listed(self, epoch: HeldEpoch, signed: Manifest, subject: bytes, deadline: int) -> bool:
         """Whether this is a service that was in its owner's list when the ledger retired the epoch."""
-        if signed.options.service is None or (retirement := self._retirement(epoch.key_id, epoch.epoch)) is None:
+        if signed.options.service is None or (retirement := self._retirement(epoch)) is None:
             return False
         if retirement.index >= self._changes.stated_size:
             return False
@@ -155,29 +157,31 @@ class JobStarts:
         # After a continuation that lost the certificate, a late list could enter before it.
         return self._changes.before(listing.index + 1)[1] <= deadline
 
-    def _retirement(self, key_id: str, epoch: int) -> _Retirement | None:
+    def _retirement(self, epoch: HeldEpoch) -> _Retirement | None:
         """The certificate that retired the epoch. It may be undecided."""
-        if (key_id, epoch) in self._retirements:
-            return self._retirements[key_id, epoch]
-        tag, size, following = key_topic(key_id).tag, MAX_INTEGER, None
-        while (found := self._changes.at(tag, size)) is not None and Span.parse(found.means).last > epoch:
-            # The epoch was retired before the ledger had any certificate of its key.
-            if Span.parse(found.means).first > epoch + 1:
-                return None
+        if (where := (epoch.key_id, epoch.epoch)) in self._retirements:
+            return self._retirements[where]
+        tag, size, following = key_topic(epoch.key_id).tag, MAX_INTEGER, None
+        while (found := self._changes.at(tag, size)) is not None and Span.parse(found.means).last > epoch.epoch:
             size, following = found.index, found
         if following is None:
             return None
-        ordered_at = peek_certificate(following.content).plan.created_at
-        return self._retirements.setdefault((key_id, epoch), _Retirement(size, ordered_at))
+        plan = peek_certificate(following.content).plan
+        # The epoch was retired before the ledger had any certificate of its key. A rotation can skip numbers.
+        is_older = found is None and plan.epoch > epoch.epoch + 1 and plan.certificate != epoch.certificate_digest
+        return self._retirements.setdefault(where, None if is_older else _Retirement(size, plan.created_at))
 
     def _missed(self, epoch: HeldEpoch) -> _Retirement | None:
-        """The retirement, if this custodian may have learned of it late. It cannot tell that from a slow ceremony."""
-        found = self._retirement(epoch.key_id, epoch.epoch)
-        return found if found is not None and (epoch.retired_at or 0) > found.ordered_at + _LATE else None
+        """The retirement, if this custodian may have learned of it or of the closing size late. It cannot tell that
+        from a slow ceremony."""
+        found = self._retirement(epoch)
+        if found is None or (epoch.key_id, epoch.epoch) in self._closed_late:
+            return found
+        return found if (epoch.retired_at or 0) > found.ordered_at + _LATE else None
 
     def _size_without_grace(self, retirement: _Retirement) -> int:
         # A later log could have new jobs before the certificate that it repeats.
-        return retirement.index if self._changes.log_began_at() <= retirement.ordered_at else 0
+        return 0 if self._changes.is_repeated(retirement.index) else retirement.index
 
     def _answered(self, job_id: str, deadline: int) -> bool:
         """Whether this custodian released the job's key to the owner or to a worker by ``deadline``."""
@@ -197,15 +201,16 @@ class JobStarts:
         over = [where for where, end in self._open.items() if time > end]
         if not over:
             return
-        closed = dict.fromkeys(over, (self._witness.log, size))
-        for where in over:
-            # A coordinator could cut this custodian off after the rotation, and enter jobs with false times meanwhile.
-            if time > self._open[where] + _LATE and (found := self._retirement(*where)) is not None:
-                closed[where] = self._witness.log, self._size_without_grace(found)
+        closed = self._witness.log, size
+        # A coordinator could cut this custodian off after the rotation, and enter jobs with false times meanwhile.
+        # It can still withhold the leaves here, so only a release looks for the certificate.
+        late = {where for where in over if time > self._open[where] + _LATE}
         with self._keystore.transaction():
-            for where, value in closed.items():
-                self._keystore.change("INSERT OR IGNORE INTO closed_epochs VALUES (?, ?, ?, ?)", *where, *value)
-        self._closed |= closed
+            for where in over:
+                row = *where, *closed, int(where in late)
+                self._keystore.change("INSERT OR IGNORE INTO closed_epochs VALUES (?, ?, ?, ?, ?)", *row)
+        self._closed |= dict.fromkeys(over, closed)
+        self._closed_late |= late
         for where in over:
             del self._open[where]
 

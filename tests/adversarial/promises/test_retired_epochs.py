@@ -166,7 +166,7 @@ def test_a_place_in_a_new_ledger_says_nothing_about_the_one_before(committee):
     """
     node = committee.nodes["ch-1"]
     with node.keystore.transaction():
-        node.keystore.change("INSERT INTO closed_epochs VALUES ('key-1', 1, 'the log before', 1000000)")
+        node.keystore.change("INSERT INTO closed_epochs VALUES ('key-1', 1, 'the log before', 1000000, 0)")
     stop(committee, "ch-1")
     job = Job(committee)
     committee.open("ch-1")
