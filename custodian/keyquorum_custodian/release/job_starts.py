@@ -116,7 +116,7 @@ class JobStarts:
             raise _too_late(epoch, deadline, f"a first ledger entry of {moment(leaf.time)}")
         log, size = self._closed.get((epoch.key_id, epoch.epoch), (self._witness.log, first.inclusion.size))
         # In a later log, a new job can have a low index.
-        if log != self._witness.log:
+        if log != self._witness.log or ((epoch.key_id, epoch.epoch) in self._closed_late and self._retired_in(epoch)):
             raise _too_late(epoch, deadline, "a first ledger entry in a later ledger")
         if missed is not None:
             size = min(size, self._size_without_grace(missed))
@@ -154,8 +154,15 @@ class JobStarts:
         # An owner could list a new service under a retired epoch whose seeds were stolen.
         if listing is None or revocation_id(subject) not in ServiceValue.of(listing.content).ids:
             return False
-        # After a continuation that lost the certificate, a late list could enter before it.
+        # After a continuation that lost the certificate, a late list could enter before it, also with a false time.
+        for log in self._retired_in(epoch):
+            if (index := log.index_of(listing.digest)) is None or _is_retired(epoch, log, index):
+                return False
         return self._changes.before(listing.index + 1)[1] <= deadline
+
+    def _retired_in(self, epoch: HeldEpoch) -> list[Changes]:
+        """The earlier logs in which this custodian has read a later epoch's certificate. This log may lack it."""
+        return [log for log, _ in self._changes.logs()[:-1] if _is_retired(epoch, log, MAX_INTEGER)]
 
     def _retirement(self, epoch: HeldEpoch) -> _Retirement | None:
         """The certificate that retired the epoch. It may be undecided."""
@@ -213,6 +220,11 @@ class JobStarts:
         self._closed_late |= late
         for where in over:
             del self._open[where]
+
+
+def _is_retired(epoch: HeldEpoch, log: Changes, size: int) -> bool:
+    found = log.at(key_topic(epoch.key_id).tag, size)
+    return found is not None and Span.parse(found.means).last > epoch.epoch
 
 
 def _too_late(epoch: HeldEpoch, deadline: int, actual: str) -> StateError:

@@ -11,7 +11,7 @@ from tests.adversarial.promises import test_epochs_in_the_ledger
 from tests.adversarial.promises.test_retired_epochs import DAY, Job, served, stop
 from tests.support.ceremonies import Make
 from tests.support.scenes.changes import enter, show
-from tests.support.scenes.transitions import continue_log, vouch
+from tests.support.scenes.transitions import approve, continue_log, vouch, withhold_decisions
 
 five = test_epochs_in_the_ledger.five
 
@@ -71,6 +71,24 @@ def test_a_continuation_does_not_open_a_retired_epoch(five, trick):
     assert not vouch(five)
     assert served(five, late.request()) == set()
     assert served(five, Job(five, epoch=2).request()) == set(five.ids)
+
+
+@pytest.mark.parametrize("repeated", [False, True])
+def test_a_continuation_that_loses_the_certificate_does_not_open_the_epoch(five, repeated):
+    began, old, before = int(five.clock()), five.ledger, list(five.ledger.contents)
+    certificate = Make.rotate(five, "key-1").confirm().certificate
+    withhold_decisions(five)
+    enter(five, certificate)
+    five.clock.now += 20 * DAY
+    continue_log(five, last(old), before)
+    late = Job(five, written=began)
+    if repeated:
+        five.ledger.enter(certificate)
+    vouch(five)
+    for node in five.nodes.values():
+        approve(node, "continuation")
+    assert not vouch(five)
+    assert served(five, late.request()) == set()
 
 
 def test_a_late_rotation_in_a_later_log_keeps_the_jobs_from_before_it(five):
