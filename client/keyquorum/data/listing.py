@@ -26,6 +26,7 @@ from keyquorum_core.changes.owners import (
     Withdrawal,
     ended,
     granted,
+    inherited_services,
     withdrawn,
 )
 from keyquorum_core.changes.topics import UPGRADED, Topic
@@ -235,6 +236,8 @@ class Listing:
                     ending |= (await self._newest(replace(empty, identity=identity))).ids_for(empty.owner)
             # The coordinator could hide a version of release 0.2. Who acts for another owner could end one of its own.
             unlisted = "" if self._session.profile.principal("owner").actor else name
+            if not unlisted:
+                ending.add(inherited_services(empty.owner, name))
             await self._withdraw_ids(report, ending, what, unlisted)
             with report.attempt():
                 await self._update(report, empty, change, what)
@@ -255,9 +258,15 @@ class Listing:
             # An heir has one list for each service's name, whichever owner's name it acts under.
             if not self._session.profile.principal("owner").actor or await self._has_list(own):
                 listed = await self._end_services(report, own)
-        for identity in await self._inherited_for(report):
+        inherited = await self._inherited_for(report)
+        for identity in inherited:
             with report.attempt():
                 listed |= await self._end_services(report, replace(own, identity=identity))
+        if inherited and self._session.profile.principal("owner").actor:
+            # Operators could later recover another identity of this owner, with a service of the same name.
+            value = Withdrawal(owner=own.owner, identity=own.identity, ends=(inherited_services(own.owner, name),))
+            with report.attempt():
+                await self._withdraw(report, value, int(self._session.clock()), f"the revocation of service {name}")
         return listed
 
     async def _has_list(self, empty: ServiceValue) -> bool:

@@ -51,6 +51,7 @@ __all__ = [
     "cipher_topic",
     "ended",
     "granted",
+    "inherited_services",
     "judge_owners",
     "kept",
     "listed_by",
@@ -71,6 +72,11 @@ _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 def withdrawn(owner: PublicIdentity, service: str) -> Topic:
     """The mark that ends the services of this name: those of release 0.2, and those issued until the time it means."""
     return Topic("withdrawn", service, owner)
+
+
+def inherited_services(owner: str, service: str) -> str:
+    """The id with which an heir ends the services of this owner and name, also those that it inherits later."""
+    return Topic("inherited-services", f"{owner}/{service}").tag[:32]
 
 
 def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic:

@@ -13,6 +13,7 @@ from keyquorum_core.changes.owners import (
     ServiceValue,
     ended,
     granted,
+    inherited_services,
     listed_by,
     replaced,
     withdrawn,
@@ -89,6 +90,12 @@ class Rights:
         marks = [ended(by, revocation_id(subject)), *([withdrawn(by, signed.service.name)] if by_name else [])]
         # The old version would run again beside the new one.
         if any(self._changes.newest(each) for each in marks):
+            raise _revoked(f"service {signed.service.name}", signed.owner)
+
+    def require_not_disowned(self, heir: PublicIdentity, signed: Manifest) -> None:
+        """This heir has not ended the services of that name while it acted for their owner."""
+        # The heir's revocation or update could not reach an identity that it has inherited only since.
+        if self._changes.newest(ended(heir, inherited_services(signed.owner, signed.service.name))):
             raise _revoked(f"service {signed.service.name}", signed.owner)
 
     def require_service(self, signed: Manifest, subject: bytes) -> None:

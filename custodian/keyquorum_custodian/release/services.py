@@ -33,6 +33,10 @@ def require_in_force(signed: Manifest, subject: bytes, rights: Rights, control: 
     if control.is_retired(signed.owner_identity):
         # An heir with another name may have revoked a service of its own that is called the same.
         namesakes = control.namesakes(signed.owner, signed.owner_identity)
+        heirs = control.heirs(signed.owner_identity)
         for holder in control.holders(signed.owner):
             # A recovery could bring back what an owner has revoked or updated after it joined with a new key.
             rights.require_not_stopped(holder, signed, subject, by_name=holder.fingerprint in namesakes)
+            if holder.fingerprint in heirs:
+                # A second recovery could bring back what an heir with another name has revoked or updated.
+                rights.require_not_disowned(holder, signed)

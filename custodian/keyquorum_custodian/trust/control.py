@@ -89,6 +89,10 @@ class Control:
         """The identity that controls this name, and the retired ones that had it."""
         return [self.identity(name), *self.earlier(name)]
 
+    def heirs(self, identity: PublicIdentity) -> set[str]:
+        """The fingerprints of this identity's heirs."""
+        return {step.heir_fingerprint for step, _ in self._steps_from(identity)}
+
     def namesakes(self, name: str, identity: PublicIdentity) -> set[str]:
         """The fingerprints of this identity's heirs that have this name as their own."""
         return {step.heir_fingerprint for step, _ in self._steps_from(identity) if step.heir == name}

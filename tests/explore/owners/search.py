@@ -62,7 +62,7 @@ class Right:
     revoked_by: frozenset[str] = frozenset()
     """Who has revoked it by its id, also before inheriting it."""
     stopped_by: frozenset[str] = frozenset()
-    """Who has revoked or updated this service by its name, after joining in the place of its signer."""
+    """Who has revoked or updated this service by its name, while it had the name in place of its signer."""
 
 
 def header_of(who: str, version: int) -> Stub:
@@ -111,8 +111,8 @@ class Story:
         return who == self.controller or (who in self.holders and self.chain(who)[-1] == self.controller)
 
     def is_lost(self, who: str) -> bool:
-        """Whether the controller has joined in the place of this identity, without a transfer."""
-        return who != self.controller and who not in self.heirs and OWN_NAMES[who] == OWN_NAMES[self.controller]
+        """Whether the controller has the name of this identity, without a transfer from it."""
+        return who != self.controller and who not in self.heirs and OWN_NAMES[who] == NAME
 
     def require(self, holds: bool, promise: str, detail: object = "") -> None:
         if not holds:
