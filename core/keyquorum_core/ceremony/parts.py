@@ -101,7 +101,8 @@ def shared_indices(quorum: Quorum, one: str, other: str) -> tuple[int, ...]:
 def co_holders(quorum: Quorum, me: str, present: Collection[str] | None = None) -> tuple[str, ...]:
     """The other custodians that share a seed with ``me``, sorted. If ``present`` is given, only those among them."""
     others = quorum.ids if present is None else sorted(present)
-    return tuple(name for name in others if name != me and shared_indices(quorum, me, name))
+    mine = set(quorum.indices_of(me))
+    return tuple(name for name in others if name != me and not mine.isdisjoint(quorum.indices_of(name)))
 
 
 def parts_info(ceremony_id: str, sender: str, to: str, recipient_public: bytes) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Annotated, TypeAlias
+from typing import Annotated, Self, TypeAlias
 
 from keyquorum_core.crypto.hpke import MAX_PUBLIC
 from keyquorum_core.encoding.members import CustodianId, JsonRecord, Kind, Sha256, binary, integer
@@ -49,9 +49,15 @@ class Statement(JsonRecord):
     _payload: bytes = field(default=b"", init=False, repr=False, compare=False)
 
     def payload(self) -> bytes:
-        if not self._payload:  # kept, because a statement that was read is then named by its digest
+        if not self._payload:
             object.__setattr__(self, "_payload", JsonRecord.payload(self))
         return self._payload
+
+    @classmethod
+    def parse(cls, data: bytes) -> Self:
+        statement = super(Statement, cls).parse(data)
+        object.__setattr__(statement, "_payload", data)  # a statement that was read is then named by its digest
+        return statement
 
     @property
     def digest(self) -> str:

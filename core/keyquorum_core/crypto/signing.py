@@ -14,7 +14,7 @@ import hmac
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TypeAlias
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -54,7 +54,11 @@ PUBLIC_IDENTITY_SIZE: Final = 32 + 1952
 MAX_ENVELOPE: Final = 1 << 20
 MAX_SIGNERS: Final = 64
 _KEPT_BYTES: Final = 1 << 16
-_last_read: Final[list[tuple[bytes | None, object]]] = [(None, None)]
+
+_Signatures: TypeAlias = tuple[tuple[str, bytes], ...]
+"""Each with its hint."""
+_Parsed: TypeAlias = tuple[str, bytes, _Signatures]
+"""An envelope's type, payload and signatures."""
 
 _P25519: Final = 2**255 - 19
 # The y-coordinates of the eight points of small order. With such a "key", one signature is valid for many messages.
@@ -278,44 +282,60 @@ def _envelope(payload_type: str, payload: bytes, signatures: Iterable[tuple[str,
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def _document(envelope: bytes, name: str, max_bytes: int) -> object:
-    """The JSON value, which callers must not change. Most ask for an envelope's type first, and then for the rest."""
-    known, document = _last_read[0]
-    if envelope is known and len(envelope) <= max_bytes:
-        return document
-    document = loads(envelope, name, max_bytes=max_bytes, max_depth=4)
-    if type(envelope) is bytes and len(envelope) <= _KEPT_BYTES:
-        _last_read[0] = envelope, document
-    return document
-
-
-def _parse(envelope: bytes, payload_type: str, what: str, max_bytes: int) -> tuple[bytes, list[tuple[str, bytes]]]:
+def _parse(envelope: bytes, payload_type: str, what: str, max_bytes: int) -> tuple[bytes, _Signatures]:
     return _parse_any(envelope, (payload_type,), what, max_bytes)[1:]
 
 
-def _parse_any(
-    envelope: bytes, payload_types: tuple[str, ...], what: str, max_bytes: int
-) -> tuple[str, bytes, list[tuple[str, bytes]]]:
+def _parse_any(envelope: bytes, payload_types: tuple[str, ...], what: str, max_bytes: int) -> _Parsed:
+    found = _parse_small(envelope, max_bytes)
+    if found is not None and found[0] in payload_types:
+        return found
     name = f"{what} envelope"
     document = _document(envelope, name, max_bytes)
     fields = Fields(document, name)
     named = document.get("payloadType") if isinstance(document, dict) else None
     payload_type = fields.literal("payloadType", named if named in payload_types else payload_types[0])
+    return payload_type, *_signed_part(fields, max_bytes)
+
+
+def _parse_small(envelope: bytes, max_bytes: int) -> _Parsed | None:
+    """None unless the envelope is small and well formed. The caller then reads it itself, with its own errors."""
+    return _parse_once(bytes(envelope)) if len(envelope) <= min(max_bytes, _KEPT_BYTES) else None
+
+
+@lru_cache(maxsize=16)  # callers ask for an envelope's type, look for its signer, verify it, and merge it with others
+def _parse_once(envelope: bytes) -> _Parsed | None:
+    try:
+        fields = Fields(_document(envelope, "envelope", _KEPT_BYTES), "envelope")
+        return _type_in(fields), *_signed_part(fields, _KEPT_BYTES)
+    except MalformedError:
+        return None
+
+
+def _document(envelope: bytes, name: str, max_bytes: int) -> object:
+    return loads(envelope, name, max_bytes=max_bytes, max_depth=4)
+
+
+def _type_in(fields: Fields) -> str:
+    return fields.text("payloadType", max_length=128)
+
+
+def _signed_part(fields: Fields, max_bytes: int) -> tuple[bytes, _Signatures]:
     payload = fields.base64("payload", max_bytes=max_bytes, min_bytes=0)
     signatures = []
     for item in fields.list("signatures", max_items=2 * MAX_SIGNERS):
-        entry = Fields(item, f"{name} signature")
+        entry = Fields(item, f"{fields.what} signature")
         keyid = entry.text("keyid", max_length=128, allow_empty=True) if "keyid" in entry else ""
         signatures.append((keyid, entry.base64("sig", max_bytes=3309, min_bytes=0)))
         entry.done()
     fields.done()
-    return payload_type, payload, signatures
+    return payload, tuple(signatures)
 
 
 def peek_type(envelope: bytes, what: str, max_bytes: int = MAX_ENVELOPE) -> str:
     """The UNVERIFIED payload type. Use it only to decide how to read the document. Raises :class:`MalformedError`."""
-    name = f"{what} envelope"
-    return Fields(_document(envelope, name, max_bytes), name).text("payloadType", max_length=128)
+    found, name = _parse_small(envelope, max_bytes), f"{what} envelope"
+    return _type_in(Fields(_document(envelope, name, max_bytes), name)) if found is None else found[0]
 
 
 class Unverified:
@@ -358,7 +378,7 @@ class Unverified:
         message = pae(self.payload_type, self.payload)
         if len(message) > _KEPT_BYTES:
             return _verify_pairs(message, self._signatures, signers, threshold, what)
-        return _verify_pairs_once(message, tuple(self._signatures), tuple(signers.items()), threshold) or _verify_pairs(
+        return _verify_pairs_once(message, self._signatures, tuple(signers.items()), threshold) or _verify_pairs(
             message, self._signatures, signers, threshold, what
         )
 
@@ -540,7 +560,7 @@ def _verify_pairs(
 @lru_cache(maxsize=8)
 def _verify_pairs_once(
     message: bytes,
-    signatures: tuple[tuple[str, bytes], ...],
+    signatures: _Signatures,
     signers: tuple[tuple[str, PublicIdentity], ...],
     threshold: int,
 ) -> tuple[str, ...]:

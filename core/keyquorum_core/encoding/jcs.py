@@ -14,7 +14,7 @@ from typing import Final
 import rfc8785
 from rfc8785 import CanonicalizationError
 
-__all__ = ["CanonicalizationError", "dumps"]
+__all__ = ["CanonicalizationError", "dumps", "is_encoding"]
 
 _MAX_INTEGER: Final = 2**53 - 1
 _LEAVES: Final = frozenset({str, bool, NoneType})
@@ -30,6 +30,12 @@ def dumps(value: object) -> bytes:
         except UnicodeEncodeError:  # a lone surrogate: rfc8785 raises the documented error
             pass
     return bytes(rfc8785.dumps(value))  # type: ignore[arg-type]  # rfc8785 checks the types itself
+
+
+def is_encoding(data: bytes, value: object) -> bool:
+    """Whether ``dumps(value) == data``, for a value that was read from ``data`` and has only exact integers."""
+    # Equal ASCII bytes show what `_is_plain` would search for.
+    return (data.isascii() and _ENCODER.encode(value) == data.decode()) or dumps(value) == data
 
 
 def _is_plain(value: object) -> bool:

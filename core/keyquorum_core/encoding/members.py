@@ -368,6 +368,6 @@ class JsonRecord:
     def parse(cls, data: bytes) -> Self:
         """Strict inverse of :meth:`payload`. Does not verify signatures. Raises :class:`MalformedError`."""
         record = read_members(cls, Fields(loads(data, cls.NAME, max_bytes=cls.MAX_BYTES), cls.NAME))
-        if record.payload() != data:
+        if not jcs.is_encoding(data, write_members(record)):
             raise MalformedError(Reason.MALFORMED, f"the {cls.NAME} is not canonical", expected="RFC 8785 JSON")
         return record

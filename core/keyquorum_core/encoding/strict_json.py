@@ -268,6 +268,6 @@ class Fields:
 def canonical(payload: bytes, what: str, max_bytes: int) -> Fields:
     """Parse an object that must be canonical JSON (RFC 8785). Raises :class:`MalformedError` for any other encoding."""
     value = loads(payload, what, max_bytes=max_bytes)
-    if jcs.dumps(value) != payload:
+    if not jcs.is_encoding(payload, value):
         raise MalformedError(Reason.MALFORMED, f"{what} is not canonical JSON", expected="RFC 8785")
     return Fields(value, what)

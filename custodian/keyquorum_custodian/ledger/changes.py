@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 import hashlib
+import json
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, lru_cache, partial
@@ -51,6 +52,10 @@ _DECIDED_COUNTS: Final = (
 _CARRIED: Final = """
 SELECT max(own.leaf_index) FROM changes AS own JOIN changes AS earlier USING (history)
 WHERE own.log = ? AND earlier.log = ? AND earlier.leaf_index < ?
+"""
+_LAST_LEAF: Final = """
+SELECT max((SELECT max(leaf_index) FROM change_topics WHERE log = ? AND tag = value AND leaf_index < ?))
+FROM json_each(?)
 """
 _LAST: Final = "SELECT history, time FROM changes WHERE log = ? AND leaf_index < ? ORDER BY leaf_index DESC LIMIT 1"
 
@@ -147,6 +152,11 @@ class Changes:
         """The tags of the topics that have changed from this leaf on."""
         query = "SELECT tag FROM change_topics WHERE log = ? AND leaf_index >= ?"
         return {str(tag) for (tag,) in self._keystore.select(query, self._log, index)}
+
+    def last_leaf(self, tags: Collection[str], size: int) -> int | None:
+        """The last of the first ``size`` leaves that has changed one of these topics."""
+        ((found,),) = self._keystore.select(_LAST_LEAF, self._log, size, json.dumps([*tags]))
+        return None if found is None else number(found)
 
     def after(self, tag: str, index: int) -> InForce | None:
         """The topic's next change after this leaf."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -63,7 +63,9 @@ class LedgerDocuments:
         self._review = DocumentReview(config)
         foreign = own_kinds if config.policy_signers != config.operators else ()
         self._followed = [_Followed(bulletins.kind_of(name), name in foreign) for name, _, _ in bulletins.states()]
-        self._histories: object = None
+        self._tags = frozenset({ROSTER.tag, *(Topic(each.kind.name).tag for each in self._followed)})
+        self._compared: object = None
+        """The part of the ledger's state that the last complete update has seen."""
         self._for_me: dict[str, bool] = {}
         changes.listeners.append(self._ledger_moved)
         changes.held_back.append(self.held_back)
@@ -84,7 +86,7 @@ class LedgerDocuments:
             self._accept(each, self._own(each, changes.decided(Topic(each.kind.name))))
             with suppress(KeyquorumError, OSError):  # it is tried again, and `status` says that the change waits
                 self._show(each)
-        self._histories = self._present_histories()
+        self._compared = self._ledger_state()
 
     def held_back(self) -> list[str]:
         """The digests of the decided changes that this custodian does not use."""
@@ -95,13 +97,14 @@ class LedgerDocuments:
             f"the ledger's {each.kind.name} is not in force here: {each.why}" for each in self._followed if each.held
         ]
 
-    def _present_histories(self) -> object:
-        changes = self._changes
-        kept = [changes.kept(Topic(each.kind.name).tag, 0) for each in self._followed]
-        return changes.history, changes.before(changes.decided_size)[0], kept
+    def _ledger_state(self) -> object:
+        """Differs after a document or a roster was read, decided or kept. Most changes are about other things."""
+        changes, decided = self._changes, self._changes.decided_size
+        kept = [changes.kept(tag, size) for tag in self._tags for size in (0, decided)]
+        return changes.last_leaf(self._tags, MAX_INTEGER), changes.last_leaf(self._tags, decided), kept
 
     def _ledger_moved(self) -> None:
-        if self._present_histories() != self._histories:
+        if self._ledger_state() != self._compared:
             self.update()
 
     def _expect(self, followed: _Followed, restricting: Mapping[str, InForce]) -> None:
