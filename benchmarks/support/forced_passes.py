@@ -15,6 +15,7 @@ from itertools import islice
 from pathlib import Path
 
 from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, block_digest, encrypt_blocks, plaintext_before
+from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.streaming.server import Server
 from keyquorum_gpu_worker.streaming.tree import Node
@@ -23,6 +24,7 @@ from keyquorum_runtime.blocks.buffers import Buffers
 
 _GIB = 1 << 30
 _BLOCKS = 64
+_ROOM = Resources().memory_mib << 20
 
 
 def cryptography() -> dict[str, float]:
@@ -60,7 +62,14 @@ def handing_over(folder: Path, reader: Sequence[str], size: int) -> float:
 
     blocks = max(_BLOCKS, size // BLOCK_BYTES)
     window = Window(load, blocks, plaintext_before(blocks))
-    Server(fuse.mount(file, folder=False), [Node(0, window.size)], window, (os.geteuid(), os.getegid()), ended.set)
+    Server(
+        fuse.mount(file, folder=False),
+        [Node(0, window.size)],
+        window,
+        (os.geteuid(), os.getegid()),
+        ended.set,
+        room=_ROOM,
+    )
     try:
         before = os.times()
         subprocess.run([*reader, file], stdout=subprocess.DEVNULL, check=True)

@@ -160,6 +160,7 @@ class JobData:
                     mount=fuse.mount_for_job,
                     user=user,
                     group=user,
+                    room=manifest.resources.memory_mib << 20,
                     until=manifest.not_after,
                     waits=self._wait,
                     failed=failed,

@@ -48,13 +48,15 @@ async def mount_data_set(
     user: int | None,
     group: int | None = None,
     mode: int = 0o400,
+    room: int | None = None,
     until: float,
     waits: Waits,
     failed: Callable[[KeyquorumError], None],
 ) -> None:
     """Create ``target``, and serve it until it is unmounted. Removing its folder does so.
 
-    The files have this ``user``, ``group`` and ``mode``. None is the user or group of this process.
+    The files have this ``user``, ``group`` and ``mode``. None is the user or group of this process. One pass over
+    mapped files leaves about ``room`` bytes of them in the kernel's cache.
 
     ``failed`` gets the error if a block is changed or lost later, or the store is away until the unix time ``until``.
     It must end the programs that read ``target``, or else unmount it. Raises such errors of the first block, ``BUNDLE``
@@ -121,7 +123,7 @@ async def mount_data_set(
         except AbandonedError:
             raise errors[0] from None
         owner = os.geteuid() if user is None else user, os.getegid() if group is None else group
-        Server(_mount(mount, target, folder=nodes[0].children is not None), nodes, window, owner, end, mode)
+        Server(_mount(mount, target, folder=nodes[0].children is not None), nodes, window, owner, end, mode, room)
     except BaseException:
         end()
         raise

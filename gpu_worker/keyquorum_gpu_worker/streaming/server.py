@@ -14,12 +14,15 @@ import stat
 import struct
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import IntEnum
 from functools import lru_cache, partial
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Final
 
 from keyquorum_gpu_worker.jail.fuse import READ_AHEAD
+from keyquorum_gpu_worker.streaming.page_cache import PIECE_BYTES, PageCache
 from keyquorum_gpu_worker.streaming.tree import Node
 from keyquorum_gpu_worker.streaming.window import AbandonedError, Window
 
@@ -28,6 +31,8 @@ __all__ = ["Server"]
 _IN: Final = struct.Struct("=IIQQIIII")
 _OUT: Final = struct.Struct("=IiQ")
 _RANGE: Final = struct.Struct("=8xQI")
+_DROP: Final = struct.Struct("=IiQQqq")
+_NOTIFY_INVAL_INODE: Final = 2
 _NOTHING: Final[Sequence[bytes | memoryview]] = ()
 _ATTRIBUTES: Final = struct.Struct("=6Q10I")
 _THREADS: Final = 4
@@ -64,7 +69,7 @@ class Server:
     """Answers on ``device`` in its own threads. After the unmount, it closes ``device`` and calls ``ended``.
 
     The files belong to ``owner``, a user and a group. Those who may read them by ``mode`` may also enter the folders
-    and execute the programs."""
+    and execute the programs. ``room`` is for the :class:`PageCache`; without it, the kernel keeps what it likes."""
 
     def __init__(
         self,
@@ -74,21 +79,34 @@ class Server:
         owner: tuple[int, int],
         ended: Callable[[], None],
         mode: int = 0o400,
+        room: int | None = None,
     ) -> None:
         self._read_bits = mode & 0o444
         self._device, self._nodes, self._window, self._owner = device, nodes, window, owner
         self._maps_uncached = False
+        self._unwanted: SimpleQueue[tuple[int, int] | None] = SimpleQueue()
+        self._cache = None if room is None else PageCache(room, lambda *piece: self._unwanted.put(piece))
         self._names = lru_cache(64)(lambda number: list((nodes[number - 1].children or {}).items()))
         threading.Thread(target=self._run, args=(ended,), name="data-set", daemon=True).start()
 
     def _run(self, ended: Callable[[], None]) -> None:
         threads = [threading.Thread(target=self._serve, name="data-set", daemon=True) for _ in range(_THREADS)]
-        for thread in threads:
+        dropping = threading.Thread(target=self._drop_unwanted, name="data-set", daemon=True)
+        for thread in (*threads, dropping):
             thread.start()
         for thread in threads:
             thread.join()
+        self._unwanted.put(None)
+        dropping.join()
         os.close(self._device)
         ended()
+
+    def _drop_unwanted(self) -> None:
+        """The kernel waits for pages that are being read, so a thread that answers reads must not do this. Pages that
+        a program has changed in its private mapping stay."""
+        while piece := self._unwanted.get():
+            with suppress(OSError):  # the kernel has forgotten the file
+                os.write(self._device, _DROP.pack(_DROP.size, _NOTIFY_INVAL_INODE, 0, *piece, PIECE_BYTES))
 
     def _serve(self) -> None:
         while True:
@@ -109,6 +127,8 @@ class Server:
                     offset, size = _RANGE.unpack_from(request, _IN.size)
                     size = min(size, node.size - offset)
                     answer = self._window.read(node.offset + offset, size, partial(_killed, process))
+                    if self._cache is not None and size > 0 and node.size >= _UNCACHED_BYTES:
+                        self._cache.note(number, node.size, offset, size)
                 else:
                     answer = self._answer(operation, number, node, request[_IN.size :])
             except AbandonedError:

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import Future
+from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock, Mock
 
@@ -18,6 +19,7 @@ from keyquorum_core.datasets.listing import Entry, encode_listing
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.streaming import mounting, server
+from keyquorum_gpu_worker.streaming.page_cache import PIECE_BYTES, PageCache
 from keyquorum_gpu_worker.streaming.server import Server
 from keyquorum_gpu_worker.streaming.tree import Node, read_tree
 from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, Window
@@ -166,20 +168,55 @@ def test_a_bad_listing_is_refused(entries, content):
     assert caught.value.reason is Reason.BUNDLE
 
 
+def test_complete_pieces_beyond_the_room_are_dropped_and_only_once():
+    dropped, size = [], 20 * PIECE_BYTES + 5
+    cache = PageCache(18 * PIECE_BYTES, lambda *piece: dropped.append(piece))
+    cache.note(7, size, 0, PIECE_BYTES - 1)
+    for _ in range(2):
+        for offset in range(0, size, 3_000_000):
+            cache.note(2, size, offset, min(3_000_000, size - offset))
+        assert dropped == [(2, 0), (2, PIECE_BYTES), (2, 2 * PIECE_BYTES)]
+
+
+@contextmanager
+def mounted(folder, window, **how):
+    works = not os.geteuid() and fuse.works(folder / "probe")
+    fuse.unmount_below(folder)
+    if not works:
+        pytest.skip("this process may not mount FUSE")
+    device, ended = fuse.mount(folder / "data", folder=False), threading.Event()
+    Server(device, [Node(0, window.size)], window, (os.geteuid(), os.getegid()), ended.set, **how)
+    try:
+        yield folder / "data"
+    finally:
+        window.close()
+        fuse.unmount_below(folder)
+    assert ended.wait(30)
+
+
 @pytest.fixture
 def withheld(tmp_path):
     """A mounted file whose blocks never come."""
-    works = not os.geteuid() and fuse.works(tmp_path / "probe")
-    fuse.unmount_below(tmp_path)
-    if not works:
-        pytest.skip("this process may not mount FUSE")
-    window, ended = Window(lambda index: Future(), 4, plaintext_before(4)), threading.Event()
-    device = fuse.mount(tmp_path / "data", folder=False)
-    Server(device, [Node(0, window.size)], window, (os.geteuid(), os.getegid()), ended.set)
-    yield tmp_path / "data"
-    window.close()
-    fuse.unmount_below(tmp_path)
-    assert ended.wait(30)
+    with mounted(tmp_path, Window(lambda index: Future(), 4, plaintext_before(4))) as file:
+        yield file
+
+
+TWO_PASSES = """
+import mmap, os, re, sys, time
+model = mmap.mmap(os.open(sys.argv[1], os.O_RDONLY), 0, access=mmap.ACCESS_COPY)
+model[4096] = 7
+print(sum(model[::4096]))
+while int(re.search(r"RssFile:\\s+(\\d+)", open("/proc/self/status").read())[1]) >> 10 > 350:
+    time.sleep(0.05)
+print(sum(model[::4096]))
+"""
+
+
+def test_a_mapped_file_leaves_the_memory_but_what_the_program_has_changed_stays(tmp_path):
+    window, loaded = recording(64)
+    with mounted(tmp_path, window, room=256 << 20) as file:
+        assert subprocess.check_output([sys.executable, "-c", TWO_PASSES, file], timeout=120) == b"7\n7\n"
+    assert loaded.count(10) > 1
 
 
 def test_root_makes_the_kernel_read_far_ahead_in_a_mapped_file(withheld):
