@@ -176,7 +176,12 @@ class Report:
         return left_open(weakest(*self._unchanged)) if self._unchanged else ""
 
     def _add(self, part: Part, topic: Topic | None) -> Part:
-        self._parts[object() if topic is None else topic.tag] = part
+        key = object() if topic is None else topic.tag
+        earlier = self._parts.get(key)
+        # The coordinator could enter one attempt in secret, and let the next one fail.
+        if part.found.outcome is Outcome.FAILED and earlier is not None and earlier.found.outcome is Outcome.UNKNOWN:
+            part = replace(part, found=replace(part.found, outcome=Outcome.UNKNOWN))
+        self._parts[key] = part
         return part
 
     def _weakest(self) -> Part:

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 import keyquorum.cli
+from keyquorum.admin.inbox.completion import Completion
 from keyquorum.admin.operators.lineage import Lineage
 from keyquorum.admin.operators.revocations import HeldRevocations, successor
 from keyquorum.cli.operators import cluster_plan
@@ -130,6 +131,24 @@ def test_an_inbox_that_hears_the_custodians_refuses_the_rollback(scene, monkeypa
     stated_by(scene, monkeypatch)
     assert "does NOT replace the version in force" in scene.inbox("quinn").item(made.digest).changes[0]
     refused(Reason.ROLLBACK, scene.inbox("quinn").sign, made.digest)
+
+
+def test_a_change_whose_predecessor_is_withheld_is_not_called_failed(scene, monkeypatch):
+    stated_by(scene, monkeypatch)
+    withheld = []
+    for owners in (["alice"], ["alice", "bob"]):
+        agree(scene, owners=owners, classifications=["research", "medical"])
+        withheld.append(scene.board.register.accepted[MEMBERS])
+    olga = scene.inbox("olga")
+    error = refused(Reason.ROLLBACK, Completion(olga, withheld[1:]).documents)
+    note = olga.item(withheld[1].digest).changes[0]
+    for each in withheld:
+        scene.enter(each.envelope)
+    scene.deliver("ch-1")
+    assert owners_at(scene) == ["alice", "bob"]
+    assert "failed" not in error.message
+    assert "can still come into force" in error.next_step
+    assert "unless" in note
 
 
 @pytest.mark.parametrize(("predecessor", "note"), [("unseen", "You have not seen"), ("none", "names no predecessor")])

@@ -82,6 +82,8 @@ def judgements(source):
             yield from (node.lineno for each in node.names if each.name == "Outcome")
         if isinstance(node, ast.Attribute) and node.attr in ("applied", "Enter", "everywhere_by"):
             yield node.lineno
+        if isinstance(node, ast.Constant) and "has failed:" in str(node.value):
+            yield node.lineno
         if not isinstance(node, ast.Call):
             continue
         owner, _, called = ast.unparse(node.func).rpartition(".")
@@ -110,4 +112,5 @@ def test_only_the_report_enters_and_judges_changes():
 def test_the_search_finds_each_way_around_the_report():
     ways = "await changes.enter(content)", "found.applied", "from keyquorum_core.changes.agreement import Outcome"
     assert all(any(judgements(each)) for each in (*ways, "stub.Enter", "statements.confirmation(digest)"))
+    assert any(judgements('f"{what} has failed: it is void"'))
     assert unjudged_reports("report = Report(needs, step)") == {1}

@@ -105,7 +105,7 @@ class Completion:
         """Whether the last look has ordered a ceremony. The next one says whom it waits for."""
 
     def documents(self) -> str:
-        """Raises ``APPROVAL`` or ``ROLLBACK`` if a document can no longer come into force."""
+        """Raises ``APPROVAL`` or ``ROLLBACK`` if a document must be proposed again."""
         view = self._inbox.view()  # only one, because the board could drop a document between two
         return self._unsigned(view) or self._not_in_use(view)
 
@@ -155,10 +155,12 @@ class Completion:
         undecided = [documents[digest] for digest, each in outcomes.items() if not Needs.DECISION.is_met_by(each)]
         for each in undecided:
             if each.kind != ROSTER and not Needs.LEDGER.is_met_by(outcomes[each.digest]) and view.is_stale(each):
+                # This is not the outcome "failed": the coordinator could withhold its predecessor, and enter both.
                 raise RefusedError(
                     Reason.ROLLBACK,
-                    f"{each.title} has failed: another version came into force first",
-                    next_step="Run `keyquorum cluster apply` again.",
+                    f"{each.title} does not replace the version that the custodians state as the newest",
+                    next_step="Run `keyquorum cluster apply` again. Until then, it can still come into force if the"
+                    " coordinator withholds its predecessor.",
                 )
         status = as_operator(self._inbox.profile, status_now)
         if late := _late(status, newest.roster):

@@ -208,7 +208,7 @@ class OperatorView:
         before = next((each for each in known if (each.slot, each.digest) == (document.slot, document.replaces)), None)
         notes = []
         if self.is_stale(document):
-            notes.append("  It does NOT replace the version in force, so the ledger will refuse it.")
+            notes.append("  It does NOT replace the version in force. It is void, unless its predecessor enters first.")
         if document.replaces and before is None:
             notes.append("  You have not seen the version that it replaces. So it is shown in full, without removals.")
         elif last and not document.replaces:

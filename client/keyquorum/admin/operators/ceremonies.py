@@ -38,7 +38,7 @@ from keyquorum_core.ceremony.plan import (
 from keyquorum_core.ceremony.rebuild import REBUILD_RECEIPT_TYPE, RebuildReceipt, check_rebuilt
 from keyquorum_core.ceremony.states import MAKING, Kind
 from keyquorum_core.changes.cancellations import COMPLETED, Cancellation, ceremony_topic
-from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.crypto.hpke import Suite, suite_available
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many, sign_to_get_back
@@ -512,21 +512,12 @@ class Ceremonies:
         return record_of(message, made)
 
     async def _require_decided(self, made: EpochCertificate) -> None:
-        """Raise ``CEREMONY`` if the certificate is void, and ``LEDGER_UNWITNESSED`` while that is not known."""
-        plan, topic = made.plan, key_topic(made.plan.key_id)
-        statements = (await Changes(self._connection, self._profile).ask([topic], [made.digest])).statements
-        what, rival = f"epoch {plan.epoch} of key {plan.key_id}", ""
-        with suppress(KeyquorumError):
-            rival = statements.decided(topic).digest
+        """Raise ``LEDGER_UNWITNESSED`` unless a quorum states that the certificate is decided."""
+        plan = made.plan
+        statements = (await Changes(self._connection, self._profile).ask([], [made.digest])).statements
         step = f"Do not rely on it until `keyquorum key show {plan.key_id}` shows it as active."
         with Report(Needs.DECISION, step, reason=Reason.LEDGER_UNWITNESSED) as report:
-            part = report.take(statements, made.digest, what)
-            if not part.reached(Needs.LEDGER) and rival not in ("", plan.certificate):
-                raise RefusedError(
-                    Reason.CEREMONY,
-                    f"{what} has failed: another epoch took its place",
-                    next_step=f"`keyquorum key show {plan.key_id}` shows it. If needed, order the ceremony again.",
-                )
+            report.take(statements, made.digest, f"epoch {plan.epoch} of key {plan.key_id}")
 
     async def _run(
         self,
