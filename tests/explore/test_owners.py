@@ -51,15 +51,24 @@ DEFENCES = {
         "forge_services forge_services withdraw transfer create update",
     ),
     "a revocation outlasts a transfer": (
-        14, Control.holders, "self.identity(name),", "", "grant rejoin revoke_id transfer"
+        14, Control.holders, "[present, ", "[", "grant rejoin revoke_id transfer"
     ),
     "and the revoker's retirement": (
-        3, Control.holders, "*self.earlier(name)", "", "grant rejoin revoke_id transfer transfer"
+        3, Control.holders, "in earlier if", "in () if", "grant rejoin revoke_id transfer transfer"
     ),
     "a service's revocation too": (
-        14, Rights.require_not_stopped, "ended(by, revocation_id(subject)),", "", "create rejoin revoke_id transfer"
+        14, Rights.require_service_passed_on, "control.holders(signed.owner)", "[]",
+        "create rejoin revoke_id transfer"
     ),
-    "and its update": (18, Control.namesakes, "step.heir == name", "False", "create rejoin create update transfer"),
+    "and its update": (18, Control.rivals, "step.heir == name", "False", "create rejoin create update transfer"),
+    "and a push": (14, Rights._require_unused, "topic.tag, joined", "topic.tag, 0", "grant rejoin push transfer"),
+    "and a removal by digest": (
+        14, Rights._require_unused, "is not None", "is False", "grant rejoin remove_earlier transfer"
+    ),
+    "also if a third owner inherits from both": (
+        56, Control.rivals, "signer.fingerprint not in other", "holder.fingerprint in list(own)[1:]",
+        "create rejoin create update transfer transfer",
+    ),
     "an heir revokes in each chain": (
         81, earlier_identities, "in chains", "in chains[:1]", "grant transfer transfer remove"
     ),

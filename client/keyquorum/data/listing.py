@@ -26,7 +26,7 @@ from keyquorum_core.changes.owners import (
     Withdrawal,
     ended,
     granted,
-    inherited_services,
+    removal_id,
     withdrawn,
 )
 from keyquorum_core.changes.topics import UPGRADED, Topic
@@ -111,6 +111,11 @@ class Listing:
                 await self._update(report, sent, change, what, restricts=True)
             if by_name:
                 await self._remove_elsewhere(report, sent, what)
+
+    async def remove_earlier(self, header: DataSetHeader) -> None:
+        """Keep a later transfer from bringing back the grants of an earlier identity's data set."""
+        with Report(Needs.DECISION, _WHEN_DECIDED) as report:
+            await self._withdraw_ids(report, [removal_id(header.digest)], f"the removal of {header.description.name}")
 
     async def _remove_elsewhere(self, report: Report, sent: DataSetValue, what: str) -> None:
         """After a transfer, the coordinator could send what has this name under another of the owner's identities."""
@@ -236,8 +241,6 @@ class Listing:
                     ending |= (await self._newest(replace(empty, identity=identity))).ids_for(empty.owner)
             # The coordinator could hide a version of release 0.2. Who acts for another owner could end one of its own.
             unlisted = "" if self._session.profile.principal("owner").actor else name
-            if not unlisted:
-                ending.add(inherited_services(empty.owner, name))
             await self._withdraw_ids(report, ending, what, unlisted)
             with report.attempt():
                 await self._update(report, empty, change, what)
@@ -258,15 +261,9 @@ class Listing:
             # An heir has one list for each service's name, whichever owner's name it acts under.
             if not self._session.profile.principal("owner").actor or await self._has_list(own):
                 listed = await self._end_services(report, own)
-        inherited = await self._inherited_for(report)
-        for identity in inherited:
+        for identity in await self._inherited_for(report):
             with report.attempt():
                 listed |= await self._end_services(report, replace(own, identity=identity))
-        if inherited and self._session.profile.principal("owner").actor:
-            # Operators could later recover another identity of this owner, with a service of the same name.
-            value = Withdrawal(owner=own.owner, identity=own.identity, ends=(inherited_services(own.owner, name),))
-            with report.attempt():
-                await self._withdraw(report, value, int(self._session.clock()), f"the revocation of service {name}")
         return listed
 
     async def _has_list(self, empty: ServiceValue) -> bool:

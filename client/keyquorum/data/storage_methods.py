@@ -91,9 +91,11 @@ class StorageMethods:
         entry = await store.get(name, earlier=True)
         if not force:
             await require_unused(store.connection, entry.header, also_grants=not end_grants)
-        # Custodians open nothing of an earlier identity, and only that identity could change its list.
-        if not entry.facts.earlier_identity and (listing := await Listing.of(self._session)) is not None:
-            await listing.remove(entry.header, by_name=name == entry.facts.name)
+        if (listing := await Listing.of(self._session)) is not None:
+            if entry.facts.earlier_identity:  # only that identity could change its list
+                await listing.remove_earlier(entry.header)
+            else:
+                await listing.remove(entry.header, by_name=name == entry.facts.name)
         await store.remove(entry.header)
         return entry.facts
 

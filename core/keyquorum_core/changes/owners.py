@@ -51,12 +51,12 @@ __all__ = [
     "cipher_topic",
     "ended",
     "granted",
-    "inherited_services",
     "judge_owners",
     "kept",
     "listed_by",
     "open_owners",
     "releasing",
+    "removal_id",
     "replaced",
     "withdrawn",
 ]
@@ -74,9 +74,9 @@ def withdrawn(owner: PublicIdentity, service: str) -> Topic:
     return Topic("withdrawn", service, owner)
 
 
-def inherited_services(owner: str, service: str) -> str:
-    """The id with which an heir ends the services of this owner and name, also those that it inherits later."""
-    return Topic("inherited-services", f"{owner}/{service}").tag[:32]
+def removal_id(data_sha256: str) -> str:
+    """The id that an owner withdraws when it removes a data set that it has not inherited yet."""
+    return Topic("removal", data_sha256).tag[:32]
 
 
 def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic:

@@ -191,9 +191,8 @@ class DataSets:
                     message = f"grant {grant.id} has the results reviewed by an identity that is retired"
                     raise RefusedError(Reason.GRANT, message, next_step=f"Ask {about.owner} to create it again.")
                 if self._control.is_retired(about.owner_identity):
-                    for holder in self._control.holders(about.owner):
-                        # A transfer could bring back a grant that the name's owner has revoked before it inherited.
-                        self._rights.require_not_withdrawn(holder, grant, now)
+                    # A transfer could bring back what the name's owner has ended before it inherited.
+                    self._rights.require_grant_passed_on(header, grant, self._control)
                 # A grantee could go on using a grant that has ended.
                 self._rights.require_grant(header, grant, now)
 

@@ -13,8 +13,8 @@ from keyquorum_core.changes.owners import (
     ServiceValue,
     ended,
     granted,
-    inherited_services,
     listed_by,
+    removal_id,
     replaced,
     withdrawn,
 )
@@ -30,6 +30,7 @@ from keyquorum_core.legacy import revocation_lists
 from keyquorum_core.times import moment
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
+from keyquorum_custodian.trust.control import Control
 
 __all__ = ["Rights"]
 
@@ -81,22 +82,38 @@ class Rights:
             raise _revoked(what, about.owner, "was replaced by a later grant")
         self._require_covered(about.owner, what, grant.issued_at)
 
-    def require_not_withdrawn(self, by: PublicIdentity, grant: Grant, now: int) -> None:
-        """This identity has not ended the grant under its own topics."""
-        grant.require_in_force(now, revoked=self._changes.newest(ended(by, grant.id)) is not None)
+    def require_grant_passed_on(self, header: DataSetHeader, grant: Grant, control: Control) -> None:
+        """No other holder of the owner's name can have ended this grant of a retired identity's data."""
+        about = header.description
+        signer = grant.signer or about.owner_identity
+        self._require_not_revoked_by(control.holders(about.owner), grant.id, f"grant {grant.id}", about.owner)
+        for rival, joined in control.rivals(about.owner, signer):
+            topic, removal = Topic(DataSetValue.KIND, about.name, rival), ended(rival, removal_id(header.digest))
+            # A transfer could bring back the grants of a data set that was removed or replaced.
+            self._require_unused(topic, joined, removal, f"grant {grant.id}", about.owner)
 
-    def require_not_stopped(self, by: PublicIdentity, signed: Manifest, subject: bytes, *, by_name: bool) -> None:
-        """This identity has not ended the service under its own topics. ``by_name``: nor any service of that name."""
-        marks = [ended(by, revocation_id(subject)), *([withdrawn(by, signed.service.name)] if by_name else [])]
-        # The old version would run again beside the new one.
-        if any(self._changes.newest(each) for each in marks):
-            raise _revoked(f"service {signed.service.name}", signed.owner)
+    def require_service_passed_on(self, signed: Manifest, subject: bytes, control: Control) -> None:
+        """No other holder of the owner's name can have ended this service of a retired identity."""
+        name, what = signed.service.name, f"service {signed.service.name}"
+        self._require_not_revoked_by(control.holders(signed.owner), revocation_id(subject), what, signed.owner)
+        for rival, joined in control.rivals(signed.owner, signed.owner_identity):
+            topic = Topic(ServiceValue.KIND, name, rival)
+            # A transfer could bring back a version that was revoked by its name, or updated.
+            self._require_unused(topic, joined, withdrawn(rival, name), what, signed.owner)
 
-    def require_not_disowned(self, heir: PublicIdentity, signed: Manifest) -> None:
-        """This heir has not ended the services of that name while it acted for their owner."""
-        # The heir's revocation or update could not reach an identity that it has inherited only since.
-        if self._changes.newest(ended(heir, inherited_services(signed.owner, signed.service.name))):
-            raise _revoked(f"service {signed.service.name}", signed.owner)
+    def _require_not_revoked_by(self, holders: list[PublicIdentity], own_id: str, what: str, owner: str) -> None:
+        # A transfer could bring back what the name's owner has revoked before it inherited.
+        if any(self._changes.newest(ended(each, own_id)) for each in holders):
+            raise _revoked(what, owner)
+
+    def _require_unused(self, topic: Topic, joined: int, withdrawal: Topic, what: str, owner: str) -> None:
+        """A rival has no change in ``topic`` before the leaf ``joined``, and lacks the mark ``withdrawal``."""
+        # The coordinator could hold a withdrawal back until the transfer has ended, so its leaf says nothing.
+        if self._changes.newest(withdrawal) is not None:
+            raise _revoked(what, owner)
+        # A kept change has no place in this log, so it counts as an earlier one.
+        if self._changes.at(topic.tag, joined) or self._changes.kept(topic.tag, self._changes.decided_size):
+            raise _revoked(what, owner, f"was not passed on: another identity of {owner} used the name {topic.name}")
 
     def require_service(self, signed: Manifest, subject: bytes) -> None:
         """``subject`` is the digest of ``signed``."""

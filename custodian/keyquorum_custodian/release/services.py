@@ -31,12 +31,5 @@ def require_in_force(signed: Manifest, subject: bytes, rights: Rights, control: 
     # The coordinator could run a service that is revoked, or not listed.
     rights.require_service(signed, subject)
     if control.is_retired(signed.owner_identity):
-        # An heir with another name may have revoked a service of its own that is called the same.
-        namesakes = control.namesakes(signed.owner, signed.owner_identity)
-        heirs = control.heirs(signed.owner_identity)
-        for holder in control.holders(signed.owner):
-            # A recovery could bring back what an owner has revoked or updated after it joined with a new key.
-            rights.require_not_stopped(holder, signed, subject, by_name=holder.fingerprint in namesakes)
-            if holder.fingerprint in heirs:
-                # A second recovery could bring back what an heir with another name has revoked or updated.
-                rights.require_not_disowned(holder, signed)
+        # A transfer could bring back what the name's owner has ended before it inherited.
+        rights.require_service_passed_on(signed, subject, control)

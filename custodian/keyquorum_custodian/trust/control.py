@@ -27,6 +27,7 @@ from keyquorum_core.changes.transfers import (
     walk_inheritance,
 )
 from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import Revocations
@@ -86,16 +87,33 @@ class Control:
         return [each for chain in self.earlier_by_chain(name) for each in chain]
 
     def holders(self, name: str) -> list[PublicIdentity]:
-        """The identity that controls this name, and the retired ones that had it."""
-        return [self.identity(name), *self.earlier(name)]
+        """The identity that controls this name, and the retired ones that had it and whose chains end there."""
+        present, chains = self.identity(name), follow(walk_holders(name, of_any_heir=True), self._changes.newest)
+        earlier = [each for chain in chains for each in self._retired_in(chain)]
+        return [present, *(each for each in earlier if self._leads_to(each, present))]
 
-    def heirs(self, identity: PublicIdentity) -> set[str]:
-        """The fingerprints of this identity's heirs."""
-        return {step.heir_fingerprint for step, _ in self._steps_from(identity)}
+    def rivals(self, name: str, signer: PublicIdentity) -> list[tuple[PublicIdentity, int]]:
+        """The holders that could have this name while their commands did not reach what ``signer`` has signed. Each
+        comes with the leaf at which its chain has joined the signer's."""
+        holders, own = self.holders(name), self._arrivals(signer)
+        since = dict[str, int]()
+        for holder in holders:
+            for step, mark in self._steps_from(holder):
+                # The ledger does not show since when an identity has had its own name.
+                leaf = 0 if step.heir == name else mark.index
+                since[step.heir_fingerprint] = min(leaf, since.get(step.heir_fingerprint, leaf))
+        found = []
+        for holder in holders:
+            other = self._arrivals(holder)
+            joined = min((max(own[each], other[each]) for each in own if each in other), default=MAX_INTEGER)
+            if signer.fingerprint not in other and since.get(holder.fingerprint, 0) < joined:
+                found.append((holder, joined))
+        return found
 
-    def namesakes(self, name: str, identity: PublicIdentity) -> set[str]:
-        """The fingerprints of this identity's heirs that have this name as their own."""
-        return {step.heir_fingerprint for step, _ in self._steps_from(identity) if step.heir == name}
+    def _arrivals(self, identity: PublicIdentity) -> dict[str, int]:
+        """The leaf at which this identity's chain has reached each fingerprint. A kept step comes after all leaves."""
+        heirs = {step.heir_fingerprint: mark.index or MAX_INTEGER for step, mark in self._steps_from(identity)}
+        return {identity.fingerprint: 0, **heirs}
 
     def earlier_by_chain(self, name: str) -> list[list[PublicIdentity]]:
         """The retired identities in each chain of this name, the latest first."""

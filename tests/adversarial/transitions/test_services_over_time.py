@@ -39,7 +39,8 @@ def test_a_second_inheritance_brings_back_no_service_that_the_heir_has_ended(sce
         with revocation_report() as report:
             assert asyncio.run(listing.end_services(report, name))
     scene.transfer(lost, name="alice", by_operators=True)
-    assert runs() == (Reason.REVOKED if ends == "alice/model" else "ok")
+    # An heir has one list for each service's name, whichever owner's name it acts under.
+    assert runs() == (Reason.REVOKED if name == "model" else "ok")
 
 
 @pytest.mark.parametrize("backup", ["before", "after"])

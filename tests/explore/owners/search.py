@@ -32,7 +32,16 @@ MEMBER = "only a present member changes a team's data, and it lists no grant"
 WORKS = "the controller's commands work"
 
 _MOVES = {
-    "grants": {"forge_grants": 8, "grant": 3, "revoke_id": 1, "push": 1, "remove": 2, "team": 1, "member_signs": 1},
+    "grants": {
+        "forge_grants": 8,
+        "grant": 3,
+        "revoke_id": 1,
+        "push": 1,
+        "remove": 2,
+        "team": 1,
+        "member_signs": 1,
+        "remove_earlier": 1,
+    },
     "services": {"forge_services": 8, "withdraw": 1, "create": 2, "update": 3, "revoke_id": 1, "revoke_name": 2},
 }
 _ALWAYS = {"transfer": 4, "rejoin": 0.5, "deliver": 1}
@@ -62,7 +71,7 @@ class Right:
     revoked_by: frozenset[str] = frozenset()
     """Who has revoked it by its id, also before inheriting it."""
     stopped_by: frozenset[str] = frozenset()
-    """Who has revoked or updated this service by its name, while it had the name in place of its signer."""
+    """Who has ended it by its name, before inheriting it."""
 
 
 def header_of(who: str, version: int) -> Stub:
@@ -110,10 +119,6 @@ class Story:
     def is_inherited(self, who: str) -> bool:
         return who == self.controller or (who in self.holders and self.chain(who)[-1] == self.controller)
 
-    def is_lost(self, who: str) -> bool:
-        """Whether the controller has the name of this identity, without a transfer from it."""
-        return who != self.controller and who not in self.heirs and OWN_NAMES[who] == NAME
-
     def require(self, holds: bool, promise: str, detail: object = "") -> None:
         if not holds:
             raise Broken("\n".join((f"{promise}: {detail}", *self.told)))
@@ -132,7 +137,9 @@ class Story:
                 # A stated limit: an agent asks only for the marks of the service's signer.
                 if each.under in self.heirs and each.counts:
                     self.require(not any(map(self.is_inherited, each.revoked_by)), ENDED, detail)
-                    self.require(each.stopped_by.isdisjoint(self.chain(each.under)), ENDED, detail)
+                    # A stated limit: a signer that gets the name back has its own rights again.
+                    others = [who for who in each.stopped_by if each.signer not in self.chain(who)]
+                    self.require(not any(map(self.is_inherited, others)), ENDED, detail)
                 self.require(each.wanted, WANTED, detail)
                 self.require(self.is_inherited(each.signer) and each.signer not in self.robbed, ENTITLED, detail)
                 self.require(each.signer in self.chain(each.under), ENTITLED, detail)
@@ -150,9 +157,8 @@ class Story:
         for each in filter(covers, self.rights):
             if by_id:
                 each.revoked_by |= {self.controller}
-            elif each.manifest and self.is_lost(each.under):
+            elif not self.is_inherited(each.under):
                 each.stopped_by |= {self.controller}
-            # A stated limit: a push or removal does not reach an identity that their signer inherits later.
             if self.is_inherited(each.under):
                 each.wanted = False
                 # A stated limit: the owner's own key can list a right of release 0.2, unless its id was revoked.
@@ -244,6 +250,12 @@ class Story:
             lambda old: by_name or old.header == header,
             may_fail=[Reason.EXISTS],
         )
+
+    async def remove_earlier(self) -> None:
+        if earlier := [each.header for each in self.rights if not self.is_inherited(each.under)]:
+            header = self.pick(*earlier)
+            self.tell(header.digest[:4], "of", header.sealer)
+            await self.command(lambda client: client.listing.remove_earlier(header), lambda old: old.header == header)
 
     async def revoke_id(self) -> None:
         async def run(client):
