@@ -93,6 +93,8 @@ class Report:
         if not part.reached(self._needs):
             details = {**part.found.missing, "outcome": str(part.found.outcome)}
             message = f"{part.what} {in_words(part.found)}"
+            if self._has_failed_partly(part):
+                message = f"a part of {message}. Other parts can be in force"
             raise UnavailableError(self._reason, message, next_step=self._step, details=details)
         if self._warns and not Needs.EVERYONE.is_met_by(part.found):
             _LOG.warning("warning: %s %s%s", part.what, in_words(part.found), self._left_open())
@@ -170,6 +172,11 @@ class Report:
         except KeyquorumError as error:
             key = next(key for key, each in self._parts.items() if each is part)
             self._parts[key] = Part(part.what, not_known("no answer", error.message), error)
+
+    def _has_failed_partly(self, part: Part) -> bool:
+        # Several parts can have one subject. The coordinator could enter one of them, and let another one fail.
+        outcomes = {each.found.outcome for each in self._parts.values() if each.what == part.what}
+        return Outcome.FAILED in outcomes and len(outcomes) > 1
 
     def _left_open(self) -> str:
         # A stale quorum could hide a change. Where the command has entered nothing, no date ends that one.

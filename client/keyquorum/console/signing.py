@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from keyquorum.admin.inbox import Inbox, Item
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.report import Needs, in_words
+from keyquorum.cluster.report import Needs, in_words, left_open
 from keyquorum.console.caller import Caller
 from keyquorum.console.rendering import render
 
@@ -62,7 +62,7 @@ class Signing:
         complete = [each.digest for each in items if each.state == "complete"]
         found = await asyncio.to_thread(self._inbox.outcomes, complete, seconds) if complete else {}
         return {
-            digest: _Outcome(str(each.outcome), in_words(each), Needs.EVERYONE.is_met_by(each))
+            digest: _Outcome(str(each.outcome), in_words(each) + left_open(each), Needs.EVERYONE.is_met_by(each))
             for digest, each in found.items()
         }
 

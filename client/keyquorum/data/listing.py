@@ -151,7 +151,8 @@ class Listing:
             if reading.statements.newest(value.topic).digest and value.digest != header.digest:
                 raise _another(value.name, value.digest, header) if value.digest else _no_data_set(value.name)
             others = [each for each in self._in_date(value.grants) if each.id != new.id]
-            replaced[:] = [each.id for each in others if each.overlaps(new)]
+            # A hidden attempt may have ended some already.
+            replaced.extend(each.id for each in others if each.overlaps(new) and each.id not in replaced)
             kept = [each for each in others if each.id not in replaced]
             return replace(value, digest=header.digest, grants=_with(kept, new, "grants"))
 
@@ -189,17 +190,25 @@ class Listing:
     async def service(self, manifest: Manifest, service_id: str) -> bool:
         """List a service beside the others of its name. Returns whether it is decided."""
         name = manifest.service.name
-        mark = withdrawn(self._owner.identity.public, name)
+        mark, end = withdrawn(self._owner.identity.public, name), ended(self._owner.identity.public, service_id)
 
         def change(value: ServiceValue, reading: Reading) -> ServiceValue:
             until = int(reading.statements.newest(mark).means or 0)
+            listed = next((each for each in value.services if each.id == service_id), None)
+            # The coordinator could hide an attempt until another command has ended this service.
+            if reading.statements.newest(end).digest or (listed is not None and listed.issued_at <= until):
+                message = f"another command has ended this version of service {name}"
+                raise RefusedError(Reason.REVOKED, message, next_step="See `keyquorum service list`.")
+            # It keeps its place. Otherwise two updates could each take the other for the earlier one, and end it.
+            if listed is not None:
+                return value
             # It is later than the last withdrawal, also within one second or with another machine's clock.
             new = ListedService(service_id, max(manifest.issued_at, until + 1), manifest.not_after)
-            kept = [each for each in self._in_date(value.services) if each.issued_at > until and each.id != service_id]
+            kept = [each for each in self._in_date(value.services) if each.issued_at > until]
             return replace(value, services=_with(kept, new, "services"))
 
         with _report() as report:
-            await self._update(report, self._services(name), change, f"service {name}", [mark])
+            await self._update(report, self._services(name), change, f"service {name}", [mark, end])
         return report.decided
 
     async def services(self, name: str) -> tuple[ListedService, ...]:
@@ -384,7 +393,8 @@ class Listing:
     ) -> None:
         """Replace the topic's value, as one part of ``report``. If another change came first, begin again from that.
 
-        ``change`` returns None if the value is right already. With ``restricts``, that value is signed again."""
+        ``change`` returns None if the value is right already. With ``restricts``, that value is signed again. The
+        coordinator can hide that an attempt has entered, so ``change`` can get its own result, or a later one."""
         async with self._session.connection("owner").changing:
             topic, replaces = empty.topic, None
             for attempt in range(_ATTEMPTS):

@@ -16,7 +16,7 @@ from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage, on_its_way
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import Needs, Report, newest_outcome
+from keyquorum.cluster.report import Needs, Report, absence_outcome, newest_outcome
 from keyquorum_core.changes.agreement import Confirmation, Statements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
@@ -76,7 +76,7 @@ class HeldRevocations:
     jobs: tuple[str, ...] = ()
     """Jobs that ended or lost their worker because of the document that was just sent."""
     confirmation: Confirmation | None = None
-    """What the custodians state about the document, if it is a change."""
+    """What the custodians state about the document if it is a change, or about the fact that the ledger has none."""
     lineage: Lineage = NO_LINEAGE
     """The cluster's id, and the change that the next one must replace."""
 
@@ -227,8 +227,8 @@ def _only_restricts(held: HeldRevocations, after: HeldRevocations | None = None)
 def _stated(held: HeldRevocations, statements: Statements, after: HeldRevocations | None = None) -> HeldRevocations:
     """``held`` with what the custodians state, in place of what the coordinator reports."""
     document = held.document
-    if document is None:
-        return held
+    if document is None:  # a stale quorum could hide the first list
+        return replace(held, confirmation=absence_outcome(statements, _TOPIC))
     if not document.cluster_id:
         _LOG.warning("warning: this list is of release 0.2, and only the coordinator says that it is the newest")
         return held

@@ -212,7 +212,7 @@ def show(
             ("revoked", "subject", "reason", "since"),
             [(each.target, each.subject, each.reason, output.when(each.at)) for each in entries],
         )
-    _show_custodians(held)
+    _show_custodians(held, unchanged=True)
 
 
 def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_json: bool) -> None:
@@ -371,7 +371,7 @@ def _subjects(
 
 
 def _facts(held: HeldRevocations) -> dict[str, object]:
-    document, revocations = held.document, held.revocations
+    document, revocations, found = held.document, held.revocations, held.confirmation
     return {
         "version": document.version if document is not None else 0,
         "sha256": document.digest if document is not None else "",
@@ -380,7 +380,7 @@ def _facts(held: HeldRevocations) -> dict[str, object]:
         "revoked": [entry.as_json() for _, entry in sorted(revocations.revoked.items())],
         "lifted": [entry.as_json() for _, entry in sorted(revocations.lifted.items())],
         "custodians": [each.as_dict() for each in held.custodians],
-        **({} if held.confirmation is None else {"outcome": str(held.confirmation.outcome)}),
+        **({} if found is None else {"outcome": str(found.outcome), "as_of": found.as_of}),
     }
 
 
@@ -425,11 +425,16 @@ def _show_document(document: Bulletin | None) -> None:
     output.line(f"  sha256 {document.digest}")
 
 
-def _show_custodians(held: HeldRevocations) -> None:
-    if held.confirmation is not None:
-        from keyquorum.cluster.report import in_words
+def _show_custodians(held: HeldRevocations, *, unchanged: bool = False) -> None:
+    if (found := held.confirmation) is not None:
+        from keyquorum.cluster.report import in_words, left_open
 
-        output.line(f"This list {in_words(held.confirmation)}.")
+        # A stale quorum could hide a later list.
+        caveat = left_open(found) if unchanged else ""
+        if held.document is not None:
+            output.line(f"This list {in_words(found)}{caveat}.")
+        elif not held.is_confirmed:
+            output.line(f"NOT CONFIRMED by {', '.join(sorted(found.missing))}{caveat}.")
         return
     rows = [
         (each.custodian, each.version or "none", each.problem)
