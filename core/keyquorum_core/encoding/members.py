@@ -361,7 +361,7 @@ class JsonRecord:
         check_members(self, self.NAME)
 
     def payload(self) -> bytes:
-        """RFC 8785 JSON."""
+        """RFC 8785 JSON. A record that writes other bytes needs its own :meth:`parse` too."""
         return jcs.dumps(write_members(self))
 
     @classmethod

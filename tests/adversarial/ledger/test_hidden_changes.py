@@ -244,6 +244,20 @@ def test_a_plan_names_a_proposal_that_the_file_no_longer_has(scene, capsys):
     assert "You have signed members, version 2, and it can still come into force" in capsys.readouterr().err
 
 
+def test_a_plan_names_a_signed_proposal_whose_predecessor_is_withheld(scene, monkeypatch, capsys):
+    first = with_bob(scene, scene.board.register.accepted[MEMBERS])
+    second = Document.peek(with_bob(scene, Document.peek(first)))
+    scene.inbox("olga").add(sign_bulletin(second.content, [key_of(scene, "olga")]))
+    stated_by(scene, monkeypatch)
+    assert agree(scene, classifications=["research", "medical"]) == []
+    cluster_plan._note_signed(scene.inbox("olga").view(), [])
+    said = capsys.readouterr().err
+    scene.enter(first, sign_bulletin(second.content, [key_of(scene, "olga"), key_of(scene, "per")]))
+    with scene.custodian("ch-1") as node:
+        assert node.changes.newest(Topic(MEMBERS)).digest == second.digest
+    assert "You have signed members, version 3, and it can still come into force" in said
+
+
 def test_a_plan_names_a_withheld_document_that_the_file_does_not_describe(scene, monkeypatch, capsys):
     """``--again`` renews only what the file has, so taking the section out again excludes nothing."""
     declared = {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory")}

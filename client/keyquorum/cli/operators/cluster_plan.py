@@ -219,7 +219,7 @@ def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:
     signed = [
         ("You have", each)
         for each in view.register.proposals
-        if each.cluster_id and each in view.signed(each.slot) and not view.is_stale(each)
+        if each.cluster_id and each in view.signed(each.slot) and (view.can_enter(each) or not view.is_stale(each))
     ]
     # No plan replaces a withheld document whose section has been taken out of the file.
     signed += [("Enough operators have", each) for each in view.register.accepted.values() if view.can_enter(each)]
