@@ -54,7 +54,7 @@ DEFENCES = {
         14, Control.holders, "[present, ", "[", "grant rejoin revoke_id transfer"
     ),
     "and the revoker's retirement": (
-        3, Control.holders, "in earlier if", "in () if", "grant rejoin revoke_id transfer transfer"
+        3, Control.holders, "_retired_in(givers)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
     ),
     "a service's revocation too": (
         14, Rights.require_service_passed_on, "control.holders(signed.owner)", "[]",

@@ -19,9 +19,11 @@ __all__ = [
     "earlier_by_chain",
     "earlier_identities",
     "is_own",
+    "leads_to",
     "order_deletion",
     "require_own",
     "require_sealer",
+    "rivals",
     "steps_from",
     "steps_of",
 ]
@@ -119,14 +121,34 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
         return True
     # An owner whose name the caller has accepted keeps its key. It could sign the headers of the caller's own data.
     changes = session.changes("owner")
-    steps = [] if changes is None else await steps_from(changes, about.owner_identity.fingerprint)
-    return any(each.heir_fingerprint == signer.fingerprint for each in steps)
+    return changes is not None and await leads_to(changes, about.owner_identity, signer)
 
 
 async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity]:
     """All retired identities that had this name, or had inherited it. They can have different heirs."""
     chains = await _holders(changes, name, of_any_heir=True)
     return await _identities(changes, [each for chain in chains for each in reversed(chain)])
+
+
+async def leads_to(changes: Changes, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
+    """Whether ``identity`` is ``earlier``, or one of its heirs."""
+    if earlier == identity:
+        return True
+    return any(each.heir_fingerprint == identity.fingerprint for each in await steps_from(changes, earlier.fingerprint))
+
+
+async def rivals(changes: Changes, about: Description, heir: PublicIdentity) -> list[PublicIdentity]:
+    """The identities that could have the owner's name while their commands did not reach this inherited data set."""
+    from keyquorum_core.changes.transfers import follow_stated, walk_givers
+
+    givers = await follow_stated(walk_givers(about.owner, heir.fingerprint), partial(_meaning, changes))
+    holders = heir, *await _identities(changes, givers)
+    others = [each for each in holders if not await leads_to(changes, each, about.owner_identity)]
+    names = {each.heir_fingerprint: each.heir for each in await steps_from(changes, about.owner_identity.fingerprint)}
+    # Without a second chain, an heir with another name got the owner's name together with the data set.
+    if all(each.fingerprint in names for each in others):
+        return [each for each in others if names[each.fingerprint] == about.owner]
+    return others
 
 
 async def earlier_by_chain(changes: Changes, name: str) -> list[list[PublicIdentity]]:

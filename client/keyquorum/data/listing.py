@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading
-from keyquorum.cluster.heirs import earlier_identities, is_own
+from keyquorum.cluster.heirs import earlier_identities, is_own, leads_to, rivals
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
@@ -65,6 +65,33 @@ async def require_meant(session: Session, header: DataSetHeader) -> None:
         raise _no_data_set(name)
     elif stated.means != header.digest:
         raise _another(name, stated.means, header)
+    me = await session.unlocked("owner")
+    if about.owner == me.name and about.owner_identity != me.owner_identity:
+        # A transfer could give the name back to a data set that another identity has replaced or removed.
+        await _require_undisputed(changes, header, me.owner_identity)
+
+
+async def _require_undisputed(changes: Changes, header: DataSetHeader, heir: PublicIdentity) -> None:
+    """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
+    about = header.description
+    for other in await rivals(changes, about, heir):
+        topic, removal = Topic(DataSetValue.KIND, about.name, other), ended(other, removal_id(header.digest))
+        value = await _data_set_in(changes, topic)
+        if value is not None and value.owner == about.owner:
+            if value.digest:
+                raise _disputed(header)
+        elif not (await changes.read([removal])).statements.newest(removal).digest:
+            continue
+        # A removal holds until that identity, or one of its heirs, signs for this data set.
+        own = await _data_set_in(changes, Topic(DataSetValue.KIND, about.name, about.owner_identity))
+        if own is None or own.signer is None or not await leads_to(changes, other, own.signer):
+            raise _disputed(header)
+
+
+async def _data_set_in(changes: Changes, topic: Topic) -> DataSetValue | None:
+    reading = await changes.read([topic], contents=True)
+    stated = reading.statements.newest(topic)
+    return DataSetValue.of(reading.content(stated)) if stated.digest else None
 
 
 def revocation_report() -> Report:
@@ -167,19 +194,14 @@ class Listing:
             topic = Topic(DataSetValue.KIND, data, identity)
             if SHA256_HEX.fullmatch(data):
                 # The coordinator could deny that it has this data set. The change of this mark has its name.
-                if (listing := await self._data_set_in(granted(identity, data, to))) is None:
+                if (listing := await _data_set_in(self._changes, granted(identity, data, to))) is None:
                     continue
                 topic = listing.topic
-            value = await self._data_set_in(topic)
+            value = await _data_set_in(self._changes, topic)
             if listed := [each for each in self._in_date(value.grants if value else ()) if each.to == to]:
                 marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
                 found += [each for each in listed if not marks.newest(ended(identity, each.id)).digest]
         return found
-
-    async def _data_set_in(self, topic: Topic) -> DataSetValue | None:
-        reading = await self._changes.read([topic], contents=True)
-        stated = reading.statements.newest(topic)
-        return DataSetValue.of(reading.content(stated)) if stated.digest else None
 
     async def end(self, report: Report, ids: Iterable[str], what: str) -> None:
         """Withdraw grants or services by their ids."""
@@ -497,6 +519,16 @@ def _no_data_set(name: str) -> StateError:
         Reason.NOT_FOUND,
         f"data set {name} was removed, or its push did not end",
         next_step="Its owner must push it again, with `keyquorum data push`.",
+    )
+
+
+def _disputed(header: DataSetHeader) -> RefusedError:
+    about = header.description
+    return RefusedError(
+        Reason.DIGEST,
+        f"another identity of {about.owner} has used or removed the name {about.name}, so it was not passed on",
+        actual=header.digest,
+        next_step="Use the digest of the data set that you mean, or push that one again with `keyquorum data push`.",
     )
 
 

@@ -235,5 +235,7 @@ def _may_read(peer: Peer, row: ChangeRow, question: Question) -> bool:
         # A host could take the list's tag from a leaf, and learn the owner and the name. No leaf has this mark's tag.
         return withdrawn(value.identity, value.name).tag in question.topics
     if row.owner and row.kind not in _PUBLIC:
-        return (peer.role, peer.name) == ("owner", row.owner)
+        # An heir has one topic for all of its names, so it reads its own changes while it acts for another name.
+        is_heirs = peer.delegation is None and row.owner == peer.actor
+        return peer.role == "owner" and (row.owner == peer.name or is_heirs)
     return peer.role == "operator" or row.kind in _PUBLIC

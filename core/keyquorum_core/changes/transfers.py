@@ -54,6 +54,7 @@ __all__ = [
     "take_effect",
     "transfer_topic",
     "transferred",
+    "walk_givers",
     "walk_holders",
     "walk_inheritance",
     "walk_steps",
@@ -166,6 +167,18 @@ def walk_holders(name: str, *, of_any_heir: bool = False) -> Walk[list[list[str]
     if not of_any_heir:
         found = [chain for chain in found if chain[-1] == found[0][-1]]
     return [[each for each in reversed(chain[:-1]) if each in holders] for chain in found]
+
+
+def walk_givers(name: str, heir: str) -> Walk[list[str]]:
+    """The fingerprints before ``heir`` in the chains of this name. Use them only to restrict, because some may have
+    lost the name before they were retired. Raises ``STATE``."""
+    givers = list[str]()
+    for holders in filter(None, (yield from walk_holders(name, of_any_heir=True))):
+        steps = yield from walk_steps(holders[-1])
+        chain = [holders[-1], *(each.heir_fingerprint for each in steps)]
+        if heir in chain:
+            givers += chain[: chain.index(heir)]
+    return list(dict.fromkeys(givers))
 
 
 def walk_inheritance(name: str, fingerprint: str) -> Walk[list[Step]]:

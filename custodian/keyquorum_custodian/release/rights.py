@@ -113,7 +113,10 @@ class Rights:
             raise _revoked(what, owner)
         # A kept change has no place in this log, so it counts as an earlier one.
         if self._changes.at(topic.tag, joined) or self._changes.kept(topic.tag, self._changes.decided_size):
-            raise _revoked(what, owner, f"was not passed on: another identity of {owner} used the name {topic.name}")
+            message = f"{what} was not passed on: another identity of {owner} used the name {topic.name}"
+            step = f"Ask {owner} to create it again, or to revoke it."
+            # With this target, the status shows a fault: perhaps no one has meant to end it.
+            raise RefusedError(Reason.REVOKED, message, next_step=step, details={"target": "transfer"})
 
     def require_service(self, signed: Manifest, subject: bytes) -> None:
         """``subject`` is the digest of ``signed``."""

@@ -23,6 +23,7 @@ from keyquorum_core.changes.transfers import (
     steps_from,
     transfer_topic,
     transferred,
+    walk_givers,
     walk_holders,
     walk_inheritance,
 )
@@ -87,10 +88,10 @@ class Control:
         return [each for chain in self.earlier_by_chain(name) for each in chain]
 
     def holders(self, name: str) -> list[PublicIdentity]:
-        """The identity that controls this name, and the retired ones that had it and whose chains end there."""
-        present, chains = self.identity(name), follow(walk_holders(name, of_any_heir=True), self._changes.newest)
-        earlier = [each for chain in chains for each in self._retired_in(chain)]
-        return [present, *(each for each in earlier if self._leads_to(each, present))]
+        """The identity that controls this name, and the retired ones before it in the name's chains."""
+        present = self.identity(name)
+        givers = follow(walk_givers(name, present.fingerprint), self._changes.newest)
+        return [present, *self._retired_in(givers)]
 
     def rivals(self, name: str, signer: PublicIdentity) -> list[tuple[PublicIdentity, int]]:
         """The holders that could have this name while their commands did not reach what ``signer`` has signed. Each

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -9,11 +10,13 @@ import pytest
 from keyquorum.data.listing import Listing, revocation_report
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
+from keyquorum_coordinator.api.changes import _may_read
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, RefusedError
 from tests.adversarial.owners import test_transfers
 from tests.adversarial.owners.test_unwanted_transfers import session_of
-from tests.adversarial.transitions.test_former_heirs import adds_grant, alices_service
+from tests.adversarial.transitions.test_former_heirs import adds_grant, alices_service, replace_a_custodian
+from tests.adversarial.transitions.test_rights_after_a_restore import backed_up
 from tests.support.scenes.changes import enter, owners_change
 
 template, scene = test_transfers.template, test_transfers.scene
@@ -91,3 +94,96 @@ def test_grants_go_on_beside_the_heirs_own_data_and_after_a_push_of_the_same_dat
     scene.transfer(heir=heir, by_operators=True)
     asyncio.run(listing_of(scene, replace(heir, name="hospital")).name(scene.recoverable))
     assert scene.uses(grant, scene.recoverable) == "ok"
+
+
+def by_name(scene, keys, sent):
+    """What a client says if the coordinator sends this data set for its name."""
+    try:
+        asyncio.run(Store(session_of(scene, keys, sent)).meant("scans"))
+    except RefusedError as error:
+        return error.reason
+    return "ok"
+
+
+@pytest.mark.parametrize("to_bob", [False, True])
+@pytest.mark.parametrize("command", ["push", "remove by name", "remove by digest"])
+def test_a_recovery_gives_no_name_back_to_a_removed_or_replaced_data_set(scene, command, to_bob):
+    """The heir would read the old data by that name, and grant it."""
+    adds_grant(scene, scene.hospital, scene.hospital)
+    heir = again = scene.admit("hospital")
+    old, new, listing = scene.recoverable, scene.sealed(again, name="scans"), listing_of(scene, again)
+    asyncio.run(listing.remove_earlier(old) if command == "remove by digest" else listing.name(new))
+    if command == "remove by name":
+        asyncio.run(listing.remove(new, by_name=True))
+    if to_bob:
+        scene.transfer(again)
+        heir = scene.heir
+    scene.transfer(heir=scene.bob if to_bob else again, by_operators=True)
+    assert by_name(scene, heir, old) is Reason.DIGEST
+    if command == "push":
+        assert by_name(scene, heir, new) == (Reason.DIGEST if to_bob else "ok")
+        adds_grant(scene, heir, heir)
+        assert by_name(scene, heir, old) is Reason.DIGEST
+    asyncio.run(listing_of(scene, heir).name(old))
+    assert by_name(scene, heir, old) == "ok"
+    carol = scene.admit("carol")
+    scene.transfer(heir, carol, name="bob" if to_bob else "hospital")
+    assert by_name(scene, replace(carol, name="hospital"), old) == "ok"
+
+
+def test_an_inherited_name_holds_beside_the_heirs_own_data(scene):
+    adds_grant(scene, scene.hospital, scene.hospital)
+    pushes(scene, scene.bob, "scans")
+    scene.transfer()
+    assert by_name(scene, scene.heir, scene.recoverable) == "ok"
+
+
+@pytest.mark.parametrize("name", ["scans", "notes"])
+def test_a_push_holds_for_the_heir_of_one_who_has_lost_the_name(scene, name):
+    """Bob inherits the name, pushes and leaves. Carol gets the name by another identity, and then inherits from him."""
+    grant, carol = adds_grant(scene, scene.hospital, scene.hospital), scene.admit("carol")
+    second = scene.admit("hospital")
+    scene.transfer(scene.admit("hospital"))
+    pushes(scene, scene.heir, name)
+    scene.remove("bob")
+    scene.transfer(second, carol, by_operators=True)
+    scene.transfer(scene.bob, carol, name="bob", by_operators=True)
+    scene.transfer(heir=carol, by_operators=True)
+    assert scene.uses(grant, scene.recoverable) == (Reason.REVOKED if name == "scans" else "ok")
+    assert by_name(scene, replace(carol, name="hospital"), scene.recoverable) == (
+        Reason.DIGEST if name == "scans" else "ok"
+    )
+    assert scene.uses(adds_grant(scene, carol, carol), scene.recoverable) == "ok"
+
+
+@pytest.mark.parametrize("then", ["a new custodian", "a restore"])
+@pytest.mark.parametrize("name", ["scans", "notes"])
+def test_a_later_custodian_finds_the_same_rivals(scene, name, then):
+    grant, again = adds_grant(scene, scene.hospital, scene.hospital), scene.admit("hospital")
+    restore = backed_up(scene)
+    pushes(scene, again, name)
+    scene.transfer(again)
+    scene.transfer(by_operators=True)
+    if then == "a restore":
+        restore()
+    else:
+        replace_a_custodian(scene, scene.bob)
+    assert scene.uses(grant, scene.recoverable) == (Reason.REVOKED if name == "scans" else "ok")
+
+
+@pytest.mark.parametrize("name", ["eve", "hospital"])
+def test_a_giver_that_never_had_the_name_is_no_rival(scene, name):
+    grant, eve = adds_grant(scene, scene.hospital, scene.hospital), scene.admit("eve")
+    pushes(scene, replace(eve, name=name), "scans")
+    asyncio.run(listing_of(scene, replace(eve, name=name)).remove_earlier(scene.recoverable))
+    scene.transfer()
+    scene.transfer(eve, name="eve")
+    assert (scene.uses(grant, scene.recoverable), by_name(scene, scene.heir, scene.recoverable)) == ("ok", "ok")
+
+
+@pytest.mark.parametrize("owner", ["bob", "eve"])
+@pytest.mark.parametrize("is_heir", [False, True])
+def test_only_an_heir_reads_its_own_lists_while_it_acts_for_another_name(owner, is_heir):
+    """A team can give a workload's delegation the name of any owner."""
+    peer = SimpleNamespace(role="owner", name="hospital", actor="bob", delegation=None if is_heir else object())
+    assert _may_read(peer, SimpleNamespace(kind="data-set", owner=owner), None) is (is_heir and owner == "bob")

@@ -277,6 +277,76 @@ def test_an_earlier_identity_blocks_nothing_and_operators_pass_on_recoverable_ke
             read(client, tmp_path, "notes")
 
 
+def test_an_heir_learns_what_was_not_passed_on_and_signs_it_again(own, job, tmp_path, capfd):
+    lost, nora, piet = (Person(own, name) for name in ("mia", "nora", "piet"))
+    with lost.connect() as client:
+        lost.push(client, tmp_path, "scans", "old", "kept")
+        client.service_create(describe(tmp_path / "model", "model"), key="kept", until="1h")
+    mia = Person(own, "mia")
+    with mia.connect() as client:
+        stored = mia.push(client, tmp_path, "scans", "new")
+        for name in ("notes", "drafts"):
+            mia.push(client, tmp_path, name, "hers")
+        grant = client.grant_create("scans", to="alice", until="1h")
+        service = client.service_create(tmp_path / "model", key=KEY, until="1h")
+        client.transfer("nora")
+    said = nora.run(capfd, "identity", "accept", "mia", "--yes", as_json=False)
+    assert "KEYQUORUM_FOR=mia keyquorum cluster status" in said
+    assert "not passed on. Create again" in said
+    with nora.connect() as client:
+        for name in ("notes", "drafts"):
+            nora.push(client, tmp_path, name, "the heir's own")
+        eventually(lambda: client.owner("mia").fingerprint == nora.fingerprint, "the waiting period ends", 60)
+    with nora.connect("mia") as heir, own.connect() as grantee:
+
+        def are(state, *rights):
+            found = {each.id: each.state for each in heir.status().prospects}
+            return all(found.get(each.id) == state for each in rights)
+
+        eventually(lambda: are("works", grant, service), "the rights go on", 60)
+        heir.data_remove("drafts")
+        heir.team_add("piet", until="1h")
+        with piet.connect("mia") as member:
+            assert member.data_set("notes").name == "notes"
+        old = "--old-identity", lost.fingerprint, "--yes"
+        nora.run(capfd, "identity", "transfer", "--owner", "mia", "--to", "nora", *old)
+        nora.run(capfd, "identity", "accept", "mia", *old)
+        eventually(lambda: are("fails", grant, service), "the second transfer stops them", 60)
+        said = str(heir.status().findings)
+        for name in ("scans", "model"):
+            assert f"was not passed on: another identity of mia used the name {name}" in said
+        assert "create it again" in said
+        assert read(heir, tmp_path, "notes") == "hers"
+        refused(Reason.DIGEST, lambda: heir.grant_create("scans", to="alice", until="1h"))
+        again = heir.grant_create(stored.digest, to="alice", until="1h"), heir.service_update(tmp_path / "model")
+        eventually(lambda: are("works", *again), "the heir's own rights count", 60)
+        assert result_of(grantee, own, copying(job, "mia/scans")) == "new"
+        heir.data_pull(stored.digest, tmp_path / "scans.kqs")
+        heir.data_push(tmp_path / "scans.kqs")
+        assert read(heir, tmp_path, "scans") == "new"
+        with piet.connect("mia") as member:
+            assert member.data_set("scans").digest == stored.digest
+            # Only the heir's own list shows that its "notes" are not mia's, and a member may not read that.
+            refused(Reason.DIGEST, member.data_set, "notes")
+
+
+def test_only_the_teams_key_removes_a_data_set_that_it_has_not_inherited(own, tmp_path):
+    lost, omar = Person(own, "lab"), Person(own, "omar")
+    with lost.connect() as client:
+        old = lost.push(client, tmp_path, "scans", "old")
+    lab = Person(own, "lab")
+    with lab.connect() as team:
+        lab.push(team, tmp_path, "notes", "new")
+        team.team_add("omar", until="1h", actions=["store"])
+        with omar.connect("lab") as member:
+            member.data_remove("notes")
+            with pytest.raises(keyquorum.KeyquorumError, match="Use the key of lab itself"):
+                member.data_remove(old.digest)
+        assert [each.digest for each in team.data_sets()] == [old.digest]
+        team.data_remove(old.digest)
+        assert team.data_sets() == ()
+
+
 def test_revoke_finds_every_form_of_a_subject_and_refuses_unknown_ones(own, job, tmp_path, capfd):
     ivan = Person(own, "ivan")
     with ivan.connect() as client:

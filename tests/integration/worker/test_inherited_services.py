@@ -22,6 +22,7 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.release.rights import Rights
+from keyquorum_custodian.release.services import require_in_force
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.agent.standing import require_standing
 from keyquorum_protos.v1.changes_pb2 import StateRequest
@@ -66,20 +67,20 @@ class Owners:
         self._revocations = Bulletin("demo", "revocations", 2 if before else 1, now, now + 9999, body, **place)
         await self.enter(sign_bulletin(self._revocations, [self.committee.operator.identity]))
 
-    async def service(self, signer, owner="alice", *, listed=True, entered=True):
+    async def service(self, signer, owner="alice", *, listed=True, entered=True, name="model"):
         now, subject, identity = int(time.time()), os.urandom(32), signer.identity.public
         if listed and entered:
             services = (ListedService(revocation_id(subject), now, now + 9999),)
-            value = ServiceValue(owner=owner, identity=identity, name="model", services=services)
+            value = ServiceValue(owner=owner, identity=identity, name=name, services=services)
             await self.enter(owners_change(self.committee, signer.identity, value))
-        service = SimpleNamespace(name="model", listed=listed)
+        service = SimpleNamespace(name=name, listed=listed)
         return SimpleNamespace(owner=owner, owner_identity=identity, issued_at=now, service=service), subject
 
     def gate_serves(self, service):
         node, manifest = self.committee.nodes["ch-1"], service[0]
         try:
             node.control.require_signature(manifest.owner, manifest.owner_identity, node.withdrawn.current())
-            Rights(node.changes, node.gate.revoked_grants).require_service(*service)
+            require_in_force(*service, Rights(node.changes, node.gate.revoked_grants), node.control)
         except KeyquorumError:
             return False
         return True
@@ -163,15 +164,20 @@ async def test_the_coordinator_cannot_make_a_caller_take_itself_for_an_heir(owne
 async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners):
     """The operators recover three keys that Alice has lost. Each transfer begins a chain of its own."""
     earlier = [owners.new("alice") for _ in range(3)]
-    services = [await owners.service(each) for each in earlier]
+    disputed = [await owners.service(each) for each in earlier]
+    services = [await owners.service(each, name=f"model-{number}") for number, each in enumerate(earlier)]
     for each in earlier:
         recovery = Transfer("alice", each.identity.public, "alice", owners.alice.identity.public.fingerprint, True)
         owners.committee.nodes["ch-1"].control.require_credible(recovery)
         await owners.transfer(each, owners.alice, by_operators=True)
     assert list(map(owners.gate_serves, services)) == [True] * 3
+    assert list(map(owners.gate_serves, disputed)) == [False] * 3
     async with connect(owners.scene) as client:
-        await client.service_revoke("model")
-    assert list(map(owners.gate_serves, services)) == [False] * 3
+        for name in ("model", "model-0", "model-1", "model-2"):
+            await client.service_revoke(name)
+    # An agent knows no rivals, so it refuses only what is revoked under the signer's own identity.
+    for each in (*disputed, *services):
+        await owners.expect(each, runs=False)
 
 
 async def test_a_second_recovery_keeps_what_an_earlier_heir_has_signed(owners, monkeypatch):

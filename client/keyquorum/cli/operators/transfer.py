@@ -109,12 +109,17 @@ def accept(
     """Agree to be the heir in a transfer that waits.
 
     No transfer takes effect without this, and you cannot take it back. The owner's grants and services then go on as
-    yours, with those that it has inherited.
+    yours, with those that it has inherited. `keyquorum cluster status` names those that were not passed on.
     """
     if not yes:
         _confirm(f"Take over everything of {name}, and answer for its grants and services?")
     with output.client_of(profile, passphrase_file) as client:
-        _show(client.transfer_accept(name, old_identity=old_identity), as_json)
+        found = client.transfer_accept(name, old_identity=old_identity)
+    _show(found, as_json)
+    if not as_json:
+        acting = "" if found.heir == found.owner else f"KEYQUORUM_FOR={found.owner} "
+        output.note(f"When the transfer is done, run: {acting}keyquorum cluster status")
+        output.note("It names the grants and services that were not passed on. Create again those that you still want.")
 
 
 def cancel(
