@@ -124,7 +124,11 @@ class Listing:
         sent, what = self._data_set(header), f"the name {header.description.name}"
         with _report() as report:
             await self._update(report, sent, change, what, restricts=True)
-            await self._remove_elsewhere(report, sent, what)
+            has_others = await self._remove_elsewhere(report, sent, what)
+        # The coordinator could delay two pushes under different identities, so that each removes the other's name.
+        if has_others and not (await self._newest(sent)).digest:
+            message = f"the custodians that answer have no data set {sent.name}: another command may have removed it"
+            raise StateError(Reason.STATE, message, next_step="Push it again if it should have this name.")
 
     async def remove(self, header: DataSetHeader, *, by_name: bool) -> None:
         """Take the name away, and end the grants."""
@@ -144,8 +148,10 @@ class Listing:
         with Report(Needs.DECISION, _WHEN_DECIDED) as report:
             await self._withdraw_ids(report, [removal_id(header.digest)], f"the removal of {header.description.name}")
 
-    async def _remove_elsewhere(self, report: Report, sent: DataSetValue, what: str) -> None:
-        """After a transfer, the coordinator could send what has this name under another of the owner's identities."""
+    async def _remove_elsewhere(self, report: Report, sent: DataSetValue, what: str) -> bool:
+        """After a transfer, the coordinator could send what has this name under another of the owner's identities.
+
+        Returns whether the owner has others."""
         identities = (self._owner.owner_identity, *await self._inherited_for(report))
         for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
             with report.attempt():
@@ -155,6 +161,7 @@ class Listing:
                     await self._update(report, other, lambda found, _: _removed(found), what, restricts=True)
                 else:
                     await report.unchanged(self._changes, other.topic, newest, what, restricts=True)
+        return len(identities) > 1
 
     def _is_own_name(self, empty: DataSetValue) -> bool:
         """Whether to remove this name although it means nothing, because the coordinator could withhold a push.
@@ -169,12 +176,9 @@ class Listing:
         if (owner := header.description.owner) != self._owner.name:
             message = f"data set {header.description.name} is of {owner}, not of {self._owner.name}"
             raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=f"Act for {owner} to grant it.")
-        new, mark, replaced = ListedGrant.of(grant), ended(header.description.owner_identity, grant.id), list[str]()
+        new, replaced = ListedGrant.of(grant), list[str]()
 
         def change(value: DataSetValue, reading: Reading) -> DataSetValue:
-            # Approving a request again gives the same grant.
-            if reading.statements.newest(mark).digest:
-                raise RefusedError(Reason.REVOKED, f"grant {grant.id} was revoked", next_step="Make another grant.")
             if reading.statements.newest(value.topic).digest and value.digest != header.digest:
                 raise _another(value.name, value.digest, header) if value.digest else _no_data_set(value.name)
             others = [each for each in self._in_date(value.grants) if each.id != new.id]
@@ -184,7 +188,7 @@ class Listing:
             return replace(value, digest=header.digest, grants=_with(kept, new, "grants"))
 
         with _report() as report:
-            await self._update(report, self._data_set(header), change, f"grant {grant.id}", [mark])
+            await self._update(report, self._data_set(header), change, f"grant {grant.id}", adds=grant.id)
         return report.decided, tuple(replaced)
 
     async def grants_to(self, data: str, to: str) -> list[ListedGrant]:
@@ -212,15 +216,14 @@ class Listing:
     async def service(self, manifest: Manifest, service_id: str) -> bool:
         """List a service beside the others of its name. Returns whether it is decided."""
         name = manifest.service.name
-        mark, end = withdrawn(self._owner.identity.public, name), ended(self._owner.identity.public, service_id)
+        mark, what = withdrawn(self._owner.identity.public, name), f"service {name}"
 
         def change(value: ServiceValue, reading: Reading) -> ServiceValue:
             until = int(reading.statements.newest(mark).means or 0)
             listed = next((each for each in value.services if each.id == service_id), None)
-            # The coordinator could hide an attempt until another command has ended this service.
-            if reading.statements.newest(end).digest or (listed is not None and listed.issued_at <= until):
-                message = f"another command has ended this version of service {name}"
-                raise RefusedError(Reason.REVOKED, message, next_step="See `keyquorum service list`.")
+            # The coordinator could hide an attempt until another command has revoked the name.
+            if listed is not None and listed.issued_at <= until:
+                raise _has_ended(what)
             # It keeps its place. Otherwise two updates could each take the other for the earlier one, and end it.
             if listed is not None:
                 return value
@@ -230,7 +233,7 @@ class Listing:
             return replace(value, services=_with(kept, new, "services"))
 
         with _report() as report:
-            await self._update(report, self._services(name), change, f"service {name}", [mark, end])
+            await self._update(report, self._services(name), change, what, [mark], adds=service_id)
         return report.decided
 
     async def services(self, name: str) -> tuple[ListedService, ...]:
@@ -332,7 +335,7 @@ class Listing:
             return replace(value, delegations=tuple(sorted([*kept, new], key=lambda each: each.name)))
 
         with _report() as report:
-            await self._update(report, self._team(), change, f"the delegation to {new.name}")
+            await self._update(report, self._team(), change, f"the delegation to {new.name}", adds=new.id)
         return report.decided
 
     async def end_delegation(self, name: str) -> bool:
@@ -412,18 +415,24 @@ class Listing:
         marks: Sequence[Topic] = (),
         *,
         restricts: bool = False,
+        adds: str = "",
     ) -> None:
         """Replace the topic's value, as one part of ``report``. If another change came first, begin again from that.
 
         ``change`` returns None if the value is right already. With ``restricts``, that value is signed again. The
-        coordinator can hide that an attempt has entered, so ``change`` can get its own result, or a later one."""
+        coordinator can hide that an attempt has entered, so ``change`` can get its own result, or a later one.
+        ``adds`` is the id that it lists. Raises ``REVOKED`` if that has ended."""
+        ends: list[Topic] = [ended(empty.identity, adds)] if adds else []
         async with self._session.connection("owner").changing:
             topic, replaces = empty.topic, None
             for attempt in range(_ATTEMPTS):
-                reading = await self._changes.read([topic, *marks], contents=True)
+                reading = await self._changes.read([topic, *marks, *ends], contents=True)
                 newest = reading.statements.newest(topic).digest
                 if newest == replaces:
                     return
+                # Custodians would refuse the entry, and it would still displace the one that has replaced it.
+                if any(reading.statements.newest(each).digest for each in ends):
+                    raise _has_ended(what)
                 before = self._value(empty, reading)
                 if before.owner != empty.owner:
                     before = _for_other_name(before, empty, reading)
@@ -512,6 +521,11 @@ def _with(kept: list[_Listed], new: _Listed, what: str) -> tuple[_Listed, ...]:
         raise RefusedError(Reason.QUOTA, f"this name has too many {what}", expected=f"at most {MAX_LISTED} in date")
     kept.append(new)
     return tuple(kept)
+
+
+def _has_ended(what: str) -> RefusedError:
+    message = f"{what} was revoked or replaced by another command"
+    return RefusedError(Reason.REVOKED, message, next_step="Make a new one if you still need it.")
 
 
 def _no_data_set(name: str) -> StateError:

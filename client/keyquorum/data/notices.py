@@ -38,8 +38,10 @@ async def notify(
     *,
     releases_slots: bool = False,
     report: Report | None = None,
+    as_of: float | None = None,
 ) -> None:
     """Sign and send notices about any number of files. Only with ``releases_slots`` may they give up small secrets.
+    They are dated ``as_of`` (unix seconds), by default now.
 
     Raises the custodians' refusal, or :class:`UnavailableError` (``NO_QUORUM``) unless a quorum has confirmed them:
     only a quorum is sure to have an honest member. With a ``report``, they become parts of that instead."""
@@ -48,11 +50,10 @@ async def notify(
     if changes is not None:
         await session.certified(session.connection("owner"), key_id, epoch)  # the ledger takes notices about any key
     ids, notices = sorted(set(files)), list[DataNotice]()
+    number = int((session.clock() if as_of is None else as_of) * 1000)
     for first in range(0, len(ids) or 1, MAX_FILES):
         some = tuple(ids[first : first + MAX_FILES])
-        notice = DataNotice(
-            profile.cluster, key_id, epoch, owner.name, int(session.clock() * 1000), change, some, until
-        )
+        notice = DataNotice(profile.cluster, key_id, epoch, owner.name, number, change, some, until)
         # A member could tell its owner that this is the id of a file, and have it give up the team's small secrets.
         if notice.waits and not releases_slots:
             raise MalformedError(

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -11,6 +12,7 @@ from keyquorum.admin.operators import revocations
 from keyquorum.cli.operators import revoke
 from keyquorum.cluster.report import newest_outcome, not_known
 from keyquorum.console import signing
+from keyquorum_core.changes.delegations import in_ledger
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.datasets.grant import Grant
@@ -67,6 +69,21 @@ def test_a_grant_names_what_its_hidden_attempt_has_replaced(coordinator):
     asyncio.run(coordinator.listing().grant(header, old))
     hide_next_attempt(coordinator)
     assert asyncio.run(coordinator.listing().grant(header, new)) == (True, (old.id,))
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "team remove", "team add"])
+def test_a_delegation_that_has_ended_is_not_listed_again(coordinator, meanwhile):
+    first, other = test_nothing_to_change.BOB, coordinator.listing()
+    second = replace(first, nonce=SECOND)
+    commands = {"team remove": lambda: other.end_delegation("bob"), "team add": lambda: other.delegate(second)}
+    hide_next_attempt(coordinator, commands.get(meanwhile))
+    with pytest.raises(KeyquorumError, match="REVOKED") if meanwhile in commands else nullcontext():
+        assert asyncio.run(coordinator.listing().delegate(first))
+    listed = asyncio.run(other.delegations())[1].find("bob")
+    if listed is not None:
+        for node in coordinator.committee.nodes.values():
+            assert in_ledger(node.changes, **coordinator.who, name="bob") == listed
+    assert listed == {"nothing": first, "team remove": None, "team add": second}[meanwhile]
 
 
 def test_an_end_that_is_in_force_is_not_called_failed(coordinator):

@@ -154,35 +154,47 @@ class Epochs:
         return CipherState(scope.key_id, scope.name, newest, max(await self._oldest(holders)), epochs)
 
     async def set_oldest(self, epoch: int) -> None:
-        scope, state = self._scope, await self.state()
-        if not 1 <= epoch <= state.epoch:
+        session, scope = self._session, self._scope
+        records = await all_epochs(session.connection("owner"), session.profile, scope.key_id)
+        newest = max(each.epoch for each in records)
+        if not 1 <= epoch <= newest:
             message = f"key {scope.key_id} has no such epoch"
-            raise StateError(Reason.EPOCH, message, expected=f"1…{state.epoch}", actual=epoch)
-        allowed = [each for each in state.epochs if each.epoch >= epoch and each.state != "destroyed"]
-        used = await self._notices(await self._holders(), [each.epoch for each in allowed])
-        listing = Listing(self._session, self._changes, await self._session.unlocked("owner"))
+            raise StateError(Reason.EPOCH, message, expected=f"1…{newest}", actual=epoch)
+        listing = Listing(session, self._changes, await session.unlocked("owner"))
         with Report(Needs.DECISION, "Repeat the command.") as report:
-            for each in allowed:
-                # The coordinator could withhold a release. It no longer counts after a later registration.
-                may_be_released = each.epoch < state.epoch
-                if each.release_at is not None or (each.epoch in used and (may_be_released or not each.kept)):
-                    await self._notify(report, each.epoch, REGISTER)
             with report.attempt():
                 await listing.oldest(report, scope.key_id, scope.name, epoch)
+            # This comes second: the coordinator could delay the limit while a release still reads the one before.
+            with report.attempt():
+                await self._keep_from(report, epoch)
 
-    async def _notify(self, report: Report, epoch: int, change: str) -> None:
+    async def _keep_from(self, report: Report, epoch: int) -> None:
+        state = await self.state()
+        allowed = [each for each in state.epochs if each.epoch >= epoch and each.state != "destroyed"]
+        used = await self._notices(await self._holders(), [each.epoch for each in allowed])
+        for each in allowed:
+            # The coordinator could withhold a release. It no longer counts after a later registration.
+            may_be_released = each.epoch < state.epoch
+            if each.release_at is not None or (each.epoch in used and (may_be_released or not each.kept)):
+                await self._notify(report, each.epoch, REGISTER)
+
+    async def _notify(self, report: Report, epoch: int, change: str, as_of: float | None = None) -> None:
         session, key_id, releases = self._session, self._scope.key_id, change == DEREGISTER
         with report.attempt():
-            await notify(session, key_id, epoch, change, [self._file], releases_slots=releases, report=report)
+            await notify(
+                session, key_id, epoch, change, [self._file], releases_slots=releases, report=report, as_of=as_of
+            )
 
     async def release(self) -> tuple[int, ...]:
         """Begin to release the kept epochs that may no longer decrypt. Returns all whose release waits."""
+        # The coordinator could delay this command until the limit is lower. That command's registrations must win.
+        began = self._session.clock()
         oldest, state = min(await self._oldest(await self._holders())), await self.state()
         ended = [each for each in reversed(state.epochs) if each.epoch < oldest and each.kept]
         if new := [each.epoch for each in ended if each.release_at is None]:
             with notice_report() as report:
                 for epoch in new:
-                    await self._notify(report, epoch, DEREGISTER)
+                    await self._notify(report, epoch, DEREGISTER, began)
         return tuple(each.epoch for each in ended)
 
 

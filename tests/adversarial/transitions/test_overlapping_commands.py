@@ -1,0 +1,105 @@
+"""The coordinator delays one command while another one runs. If both succeed, the result is that of some order (G9)."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.cluster.changes import Changes
+from keyquorum.data.listing import Listing
+from keyquorum.data.small.epochs import Epochs
+from keyquorum_core.changes.owners import DataSetValue, Notice
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_custodian.trust.data_notices import dependents
+from tests.adversarial.promises import test_keys_as_stated
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect
+from tests.explore.owners import cluster as model
+
+older, scene = test_keys_as_stated.older, test_keys_as_stated.scene
+
+
+def delay(monkeypatch, of, method, meanwhile):
+    """The next call of this method gets its first answer only after ``meanwhile``."""
+    honest = getattr(of, method)
+
+    async def delayed(*given):
+        monkeypatch.setattr(of, method, honest)
+        await meanwhile()
+        return await honest(*given)
+
+    monkeypatch.setattr(of, method, delayed)
+
+
+@pytest.mark.parametrize("delayed", ["secret oldest", "secret oldest, over a rotation", "secret release"])
+async def test_no_release_ends_an_epoch_that_may_decrypt(scene, monkeypatch, delayed):
+    entered, honest = [], Changes.enter
+
+    async def recording(changes, content, **how):
+        entered.append(peek_bulletin(content))
+        return await honest(changes, content, **how)
+
+    async def retire():
+        await client.key_rotate("key-1")
+        await cipher.set_oldest(2)
+
+    async def retire_and_release():
+        await retire()
+        await cipher.release_epochs()
+
+    monkeypatch.setattr(Changes, "enter", recording)
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", name="secrets", **ABOUT)
+        await cipher.encrypt(b"secret")
+        if delayed == "secret release":
+            await retire()
+            delay(monkeypatch, Epochs, "state", lambda: cipher.set_oldest(1))
+            await cipher.release_epochs()
+        elif delayed == "secret oldest":
+            await retire()
+            delay(monkeypatch, Listing, "oldest", cipher.release_epochs)
+            await cipher.set_oldest(1)
+        else:
+            delay(monkeypatch, Listing, "oldest", retire_and_release)
+            await cipher.set_oldest(1)
+        state = await cipher.state()
+    assert state.oldest == 1
+    notices = [Notice.read(each) for each in entered if each.kind == Notice.KIND]
+    (release,) = (each for each in notices if each.notice.waits)
+    for node in scene.committee.nodes.values():
+        # This is what each custodian does at the end of the waiting period.
+        if state.epochs[-1].release_at is not None:
+            node.data_notices.keep_entered(release, node.reader.read)
+        assert dependents(node.keystore, "key-1", 1)
+
+
+async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypatch):
+    """Each push removes the name under the identity of the other one's data set."""
+    model.stand_in(monkeypatch)
+    cluster, both_named, honest = model.Cluster(), asyncio.Barrier(2), Listing._remove_elsewhere
+    cluster.transfer("giver", "bob", by_operators=False)
+
+    async def delayed(*given):
+        await both_named.wait()
+        return await honest(*given)
+
+    async def push(sealer, digest):
+        about = SimpleNamespace(name="cohort", owner_identity=model.public(sealer))
+        try:
+            await model.Client(cluster, "bob").listing.name(SimpleNamespace(digest=digest, description=about))
+        except KeyquorumError as error:
+            return error.reason
+
+    def meanings():
+        return {
+            cluster.newest(Topic(DataSetValue.KIND, "cohort", model.public(each))).means for each in ("giver", "bob")
+        }
+
+    with monkeypatch.context() as delaying:
+        delaying.setattr(Listing, "_remove_elsewhere", delayed)
+        reasons = await asyncio.gather(push("giver", "a" * 64), push("bob", "b" * 64))
+    assert meanings() == {""}
+    assert Reason.STATE in reasons
+    assert await push("bob", "b" * 64) is None
+    assert meanings() == {"", "b" * 64}
