@@ -43,6 +43,7 @@ from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
 from tests.support import policies
+from tests.support.ceremonies import refused
 from tests.support.custodian import THREE, save_keys
 from tests.support.data_sets import SECRET
 from tests.support.data_sets import Scene as DataScene
@@ -302,6 +303,13 @@ def test_each_limit_holds_for_data_sets_also_inside_jobs(team, limit):
     team.delegate(team.person(**limit))
     team.refuses(team.asks(team.alice, team.header), "DELEGATION", "delegation")
     team.refuses(team.runs(team.alice, team.header), "DELEGATION", "delegation")
+
+
+@pytest.mark.parametrize("limit", ["keys", "classifications", "names"])
+def test_each_limit_holds_for_the_header_of_a_stored_data_set(team, limit):
+    delegation = team.person(keys=("key-1",), classifications=("personal",), names=("cohort",))
+    delegation.require_data(team.header)
+    refused(Reason.DELEGATION, replace(delegation, **{limit: ("other",)}).require_data, team.header)
 
 
 def test_a_delegate_that_may_encrypt_gets_only_slots_of_its_own(team):

@@ -209,3 +209,11 @@ def test_the_vectors():
 def test_a_grant_limits_the_regions_in_which_any_rank_may_run(scene):
     job, keys = scene.job(options={"nodes": 2}, regions=("CH", "US")), machines()
     scene.refuses(request_of(scene, job, keys[0], keys, scene.grant(regions=("CH",))), "REGION")
+
+
+@pytest.mark.parametrize(("nodes", "ranks"), [(3, ("a", "b")), (1, ())], ids=["too few", "too many"])
+def test_releases_that_agree_must_be_as_many_as_the_jobs_machines(nodes, ranks):
+    releases = [SimpleNamespace(leaf=SimpleNamespace(recipient_sha256=each, ranks=ranks)) for each in "ab"]
+    with pytest.raises(KeyquorumError, match="one release for each machine") as caught:
+        _check_ranks(releases, nodes)
+    assert caught.value.reason is Reason.LEAF

@@ -27,7 +27,7 @@ from keyquorum_gpu_worker.attempt.ranks.parts import end_of
 from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.job_end import Ending
 from tests.support.custodian import build_committee
-from tests.support.scenes.gate import Clock
+from tests.support.scenes.gate import Clock, gates
 
 VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
 
@@ -225,3 +225,11 @@ def test_the_vectors_of_the_statement():
     for ranks in vector["malformed_ranks"]:
         with pytest.raises(MalformedError):
             ResultStatement.parse(jcs.dumps({**json.loads(vector["payload"]), "ranks": ranks}))
+
+
+def test_the_coordinator_cannot_show_the_first_rank_twice_to_hide_the_second(tmp_path):
+    with gates(tmp_path) as (committee, _):
+        own = Job(committee)
+        with pytest.raises(RefusedError, match="not those of the ranks") as caught:
+            own.verify("ab", "ab", lambda _: own.release("a", "ab"))
+    assert caught.value.reason is Reason.LEAF

@@ -113,3 +113,9 @@ def test_a_repaired_custodian_cannot_blame_itself():
     receipt = RebuildReceipt(REPAIR.digest, A, DIGEST, len(QUORUM.indices_of(A)), {B: 1})
     check_rebuilt(REPAIR, receipt)
     refused(Reason.CEREMONY, check_rebuilt, REPAIR, replace(receipt, wrong={A: 1}))
+
+
+@pytest.mark.parametrize("digest", [DIGEST[:-2], DIGEST.upper(), 7], ids=["short", "upper case", "a number"])
+def test_a_bad_digest_in_a_statement_is_refused_and_not_left_out(digest):
+    payload = PartsHeader(DIGEST, A, {A: DIGEST, B: digest}, {}).to_payload()
+    assert "bad member 'keys'" in refused(Reason.MALFORMED, PartsHeader.parse, payload).message

@@ -13,11 +13,12 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.key_request import delegate_sha256, open_owned
 from keyquorum_core.workloads import Issuers, Login, read_token, sealing_info
 from scripts.vectors.owners.make_delegation_vectors import CI, login
+from tests.support.ceremonies import refused
 from tests.support.fakes.fake_issuer import Issuer
 
 FILE = json.loads((Path(__file__).parents[3] / "docs/spec/vectors/delegations.json").read_text())
@@ -116,3 +117,14 @@ def test_a_spiffe_issuer_vouches_only_for_its_trust_domain():
 def test_private_weak_and_broken_keys_of_issuers_are_refused(change):
     with pytest.raises(MalformedError):
         issuers({"a": {"url": "https://a.example", "keys": [Issuer().jwk() | change]}})
+
+
+def test_a_delegation_to_a_person_has_no_claims():
+    """A person shows no token, so the claims would limit nothing."""
+    person = replace(CI, fingerprint="0" * 64, issuer="", claims={})
+    refused(Reason.MALFORMED, lambda: replace(person, claims=CI.claims))
+
+
+def test_a_claim_cannot_end_with_both_kinds_of_wildcard():
+    error = refused(Reason.MALFORMED, lambda: replace(CI, claims={"sub": "repo:acme/*:*"}))
+    assert "has a * that cannot be used" in error.message

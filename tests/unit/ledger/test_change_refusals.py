@@ -8,15 +8,23 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes import owners
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.cancellations import Cancellation
+from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
 from keyquorum_core.changes.epochs import Erasure
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
+from keyquorum_core.changes.transfers import Acceptance, Transfer
 from keyquorum_core.changes.voters import Voters
+from keyquorum_core.changes.waiting import Waited
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import peek_payload, sign_many
 from keyquorum_core.errors import Reason
-from keyquorum_core.job.data_notice import REGISTER, DataNotice
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, SLOTS_PREFIX, DataNotice
+from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.legacy.revocation_lists import RevocationList
+from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST, change, listed, owned
 from scripts.vectors.cluster.make_epoch_vectors import EVERYONE, cancel, certificate, erasure
@@ -96,3 +104,86 @@ def test_a_value_that_readers_would_refuse_cannot_be_made(valid, fault):
 
 def test_a_roster_without_a_ledger_has_no_voters():
     refused(Reason.LEDGER_ORIGIN, Voters, replace(FIRST, log_key=None, oldest_release=""))
+
+
+BOB = identity("bob").public
+MEMBER = Delegation(name="bob", fingerprint=BOB.fingerprint, actions=(STORE,), not_after=NOW + 60, nonce=ID)
+RELEASE_OF_A_FILE = replace(NOTICE, change=DEREGISTER)
+RELEASE_OF_SECRETS = replace(RELEASE_OF_A_FILE, files=(SLOTS_PREFIX.ljust(64, "0"),))
+
+
+@pytest.mark.parametrize(
+    ("valid", "member"),
+    [
+        (Decided(DIGEST, DIGEST), "history"),
+        (Waited(DIGEST, DIGEST), "change"),
+        (Acceptance("bob", BOB, DIGEST), "transfer"),
+        (OldEpochs("ch-1", DIGEST, ()), "roster"),
+        (MEMBER, "fingerprint"),
+    ],
+    ids=lambda each: each if isinstance(each, str) else type(each).__name__,
+)
+def test_a_value_with_a_short_digest_cannot_be_made(valid, member):
+    assert member in refused(Reason.MALFORMED, lambda: replace(valid, **{member: DIGEST[:-2]})).message
+
+
+@pytest.mark.parametrize("member", ["key_id", "classification"])
+def test_a_request_for_approvals_is_for_a_document_or_for_a_period(member):
+    for_document = ApprovalRequest(**WHO, to=("bob",), reason="audit", not_after=NOW + 60, document=b"{}")
+    for_period = replace(for_document, document=b"", key_id="hr", classification="payroll")
+    for valid, wrong in ((for_document, "hr"), (for_period, "")):
+        assert outcome(owned(valid)) == "ok"
+        refused(Reason.MALFORMED, owners.open_owners, change(valid.KIND, valid.body() | {member: wrong}, "alice"))
+
+
+def test_an_approval_without_a_scope_is_void():
+    approval = Approval(**WHO, request=DIGEST, scope=DIGEST, reason="audit", not_after=NOW + 60)
+    assert outcome(owned(approval)) == "ok"
+    assert outcome(owned(replace(approval, scope=""))) is Reason.MALFORMED
+
+
+def test_only_a_custodian_of_the_roster_says_what_is_decided():
+    def said_by(name):
+        return Decided(DIGEST, identity(name).public.fingerprint).sign(identity(name), FIRST, NOW)
+
+    assert outcome(said_by(EVERYONE[0])) == "ok"
+    assert outcome(said_by("stranger")) is Reason.ROSTER
+
+
+def accepted_by_bob(content):
+    return sign_bulletin(Acceptance("bob", BOB, name_of(content).digest).change(FIRST, NOW), [identity("bob")])
+
+
+def transfer_to_bob():
+    """All changes that make bob the heir of alice."""
+    offer = Transfer("alice", ALICE, "bob", BOB.fingerprint, by_operators=False).change(FIRST, NOW)
+    content = sign_bulletin(offer, [identity("alice")])
+    quorum = map(identity, EVERYONE[:2])
+    waited = [Waited(offer.digest, each.public.fingerprint).sign(each, FIRST, NOW) for each in quorum]
+    return [content, accepted_by_bob(content), *waited]
+
+
+def test_a_waiting_change_of_another_kind_cannot_be_accepted():
+    release = owned(owners.Notice(**WHO, notice=RELEASE_OF_SECRETS))
+    assert outcome(release, accepted_by_bob(release)) is Reason.STATE
+
+
+def test_a_member_releases_no_epoch_of_small_secrets():
+    team = owned(Delegations(**WHO, delegations=(MEMBER,)))
+    value = owners.Notice(**WHO, notice=RELEASE_OF_A_FILE, delegate=Delegate("bob", BOB))
+    assert outcome(team, owned(value, "bob")) == "ok"
+    assert outcome(team, owned(replace(value, notice=RELEASE_OF_SECRETS), "bob")) is Reason.DELEGATION
+
+
+def test_an_heir_releases_no_epoch_of_small_secrets_under_the_retired_identity():
+    transfer = transfer_to_bob()
+    value = owners.Notice(**WHO, notice=RELEASE_OF_A_FILE, signer=BOB)
+    assert outcome(*transfer, owned(value, "bob")) == "ok"
+    assert outcome(*transfer, owned(replace(value, notice=RELEASE_OF_SECRETS), "bob")) is Reason.UNKNOWN_OWNER
+
+
+def test_an_heir_cannot_name_a_delegate_that_has_not_signed():
+    value = owners.Notice(**WHO, notice=NOTICE, signer=BOB)
+    assert owners.open_owners(owned(value, "bob"))[1] == value
+    both = replace(value, delegate=Delegate("carol", identity("carol").public))
+    refused(Reason.MALFORMED, owners.open_owners, owned(both, "bob"))

@@ -119,3 +119,12 @@ def test_the_ledger_with_the_rare_kinds_and_the_exceptions():
     for vector in document["vectors"]:
         found = ledger.enter(Change.parse(vector["leaf"]), vector["envelope"])
         assert found == (vector["expect"], vector["means"]), vector["name"]
+
+
+def test_a_statement_without_the_subject_of_the_question_is_invalid():
+    roster = peek_roster(NAMED["the first roster"]["envelope"])
+    custodian = roster.custodians[0].id
+    question = Question(DOCUMENT["nonce"], (DOCUMENT["topic"],), subject="owner alice")
+    found = Statements(roster, question, {custodian: NAMED["a statement"]["envelope"]}, {})
+    assert not found.valid
+    assert found.problems[custodian] == "its statement answers another question"

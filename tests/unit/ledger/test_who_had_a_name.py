@@ -9,8 +9,10 @@ from hypothesis import strategies as st
 from keyquorum_core.changes import transfers
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.transfers import Transfer, follow, follow_stated, walk_holders, walk_inheritance
+from keyquorum_core.errors import Reason
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.vector_files import NOW, identity
+from tests.support.ceremonies import refused
 
 NAMES = ("lab", "lab", "lab", "lab", "bob", "bob", "carol", "dave", "erin")
 KEYS = [identity(f"owner-{number}").public for number in range(len(NAMES))]
@@ -83,3 +85,12 @@ def test_marks_from_a_lost_log_add_no_holder_and_no_endless_walk():
     marks[transfers.displaced(IDS[1])] = f"{IDS[0]} {IDS[8]}"
     marks[transfers.displaced(IDS[0])] = f"{IDS[1]} {IDS[6]}"
     assert follow(walk_holders("lab"), marks.newest) == [[IDS[1]], [IDS[0]]]
+
+
+def test_no_walk_leads_through_an_heir_that_has_retired_under_another_name():
+    marks = Marks()
+    marks.transfer(0, 4)
+    marks.transfer(4, 6)
+    assert [each.heir for each in follow(transfers.walk_steps(IDS[0]), marks.newest)] == ["bob", "carol"]
+    marks[transfers.retired(IDS[4])] = str(transfers.Step("erin", "carol", IDS[6], by_operators=False))
+    refused(Reason.STATE, follow, transfers.walk_steps(IDS[0]), marks.newest)
