@@ -10,7 +10,7 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes import owners
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.cancellations import Cancellation
-from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.decided import Decided, judge_decided
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
 from keyquorum_core.changes.epochs import Erasure
 from keyquorum_core.changes.rules import leaf_of, name_of
@@ -20,7 +20,7 @@ from keyquorum_core.changes.voters import Voters
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import peek_payload, sign_many
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, SLOTS_PREFIX, DataNotice
 from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.legacy.revocation_lists import RevocationList
@@ -147,7 +147,11 @@ def test_only_a_custodian_of_the_roster_says_what_is_decided():
         return Decided(DIGEST, identity(name).public.fingerprint).sign(identity(name), FIRST, NOW)
 
     assert outcome(said_by(EVERYONE[0])) == "ok"
-    assert outcome(said_by("stranger")) is Reason.ROSTER
+    ledger = Ledger()
+    ledger.roster = FIRST
+    error = refused(Reason.ROSTER, judge_decided, said_by("stranger"), ledger)
+    assert isinstance(error, StateError)
+    assert "no such custodian" in error.message
 
 
 def accepted_by_bob(content):
