@@ -69,3 +69,18 @@ class Size(IntEnum):
 def test_other_types_are_the_librarys_to_judge(value: object) -> None:
     assert not jcs._is_plain(value)
     assert outcome(jcs.dumps, value) == outcome(rfc8785.dumps, value)
+
+
+@pytest.mark.parametrize(
+    ("text", "is_canonical"),
+    [
+        ('{"a":1,"b":["x"]}', True),
+        ('{"b":1,"a":1}', False),
+        ('{"a": 1}', False),
+        ('"\\u0061"', False),
+        ('{"\U0001f600":2,"\ufb33":1}', True),
+        ('{"\ufb33":1,"\U0001f600":2}', False),
+    ],
+)
+def test_only_the_canonical_bytes_are_the_encoding(text, is_canonical):
+    assert jcs.is_encoding(text.encode(), json.loads(text)) is is_canonical

@@ -223,3 +223,11 @@ def test_small_order_and_non_canonical_ed25519_keys_are_refused() -> None:
         for sign_bit in (0, 1):
             with pytest.raises(MalformedError):
                 ed25519_public((y | sign_bit << 255).to_bytes(32, "little"))
+
+
+def test_an_envelope_that_was_read_before_still_needs_its_type_and_size():
+    assert peek_payload(GOOD, KIND, "example") == PAYLOAD
+    with pytest.raises(MalformedError, match="payloadType"):
+        peek_payload(GOOD, "text/plain", "example")
+    with pytest.raises(MalformedError, match="too large"):
+        peek_payload(GOOD, KIND, "example", len(GOOD) - 1)
