@@ -70,6 +70,7 @@ class Approvers:
             return None
         # A continuation could leave out the shorter approval that has replaced it.
         kept = self.changes.kept(approval.topic.tag, self.changes.decided_size)
+        # Redundant: the check above sees a kept refusal. A kept replacement also sets the mark of the check below.
         if any(each.means != APPROVED for each in kept):  # check
             return None
         # It could also leave out the approval that has made this withheld one void.
