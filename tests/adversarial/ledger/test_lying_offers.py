@@ -183,7 +183,9 @@ def test_a_huge_statement_does_not_make_the_answer_too_large_to_send(scene):
 
 def test_a_worker_cannot_ask_about_owners_in_an_outlook(scene, monkeypatch):
     """Only the answers to other questions lose their lists of owners: see promises/test_real_epochs.py."""
-    monkeypatch.setattr(api, "peer_of", lambda _: SimpleNamespace(role="worker", name="gpu-1", delegation=None))
+    monkeypatch.setattr(
+        api, "peer_of", lambda _: SimpleNamespace(role="worker", name="gpu-1", delegation=None, actor="")
+    )
     service = api.ChangesService(scene.changes, scene.fanout, scene.database, scene.clock, AsyncMock())
     request = pb.StateRequest(question=question_message(Question("ab" * 16, owner="hospital", outlook=True)))
     with pytest.raises(api.RefusedError, match="workers may not ask"):
@@ -197,7 +199,9 @@ def test_only_what_a_quorum_names_is_fetched(scene, monkeypatch):
     named = {liar: "ef" * 32} | dict.fromkeys(honest, digest)
     valid = {name: SimpleNamespace(topics=[TopicState(tag, each)]) for name, each in named.items()}
     monkeypatch.setattr(scene.changes, "verified", lambda *_: SimpleNamespace(valid=valid))
-    monkeypatch.setattr(api, "peer_of", lambda _: SimpleNamespace(role="owner", name="hospital", delegation=None))
+    monkeypatch.setattr(
+        api, "peer_of", lambda _: SimpleNamespace(role="owner", name="hospital", delegation=None, actor="")
+    )
     service = api.ChangesService(scene.changes, scene.fanout, scene.database, scene.clock, AsyncMock())
     request = pb.StateRequest(question=question_message(Question("ab" * 16, (tag,))), contents=True)
     assert (dict(asyncio.run(service.State(request, None)).contents), scene.fetched) == ({digest: real}, [])
