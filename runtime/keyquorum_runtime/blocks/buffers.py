@@ -41,6 +41,15 @@ class Buffers:
         return memoryview(lent).cast("B")
 
     def wipe(self) -> None:
-        """Overwrite all buffers, also those that are in use."""
+        """Overwrite all buffers, also those that are in use, and :meth:`release` them."""
         for memory in self._all:
             ctypes.memset(_Block.from_buffer(memory), 0, BLOCK_BYTES)
+        self.release()
+
+    def release(self) -> None:
+        """Return the memory to the system; a buffer that is in use follows with its last view.
+
+        Their user is often part of a cycle, which the garbage collector would find only many jobs later."""
+        self._all.clear()
+        self._free.clear()
+        self._free = []  # buffers that are in use come back to the old list

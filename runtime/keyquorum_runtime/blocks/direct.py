@@ -36,6 +36,7 @@ class Direct:
         for connection in self._idle:
             connection.close()
         await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
+        self._buffers.release()
 
     def buffer(self) -> memoryview:
         """Memory for one block, with old content."""

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+import weakref
 from concurrent.futures import Future
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,6 +24,8 @@ from keyquorum_gpu_worker.streaming.page_cache import PIECE_BYTES, PageCache
 from keyquorum_gpu_worker.streaming.server import Server
 from keyquorum_gpu_worker.streaming.tree import Node, read_tree
 from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, Window
+from keyquorum_runtime.blocks.buffers import Buffers
+from keyquorum_runtime.blocks.direct import Direct
 from keyquorum_runtime.blocks.layout import Layout
 from tests.support.machines import platforms
 
@@ -273,3 +276,23 @@ def test_a_reader_does_not_count_as_killed_when_the_worker_cannot_look(monkeypat
 
     monkeypatch.setattr(Path, "read_bytes", fails)
     assert not server._killed(os.getpid())
+
+
+def test_wiped_buffers_return_their_memory_while_their_user_still_exists():
+    buffers = Buffers()
+    used, free = buffers.take(), buffers.take()
+    used[:5] = b"plain"
+    memories = [weakref.ref(each) for each in buffers._all]
+    del free
+    buffers.wipe()
+    assert bytes(used[:5]) == bytes(5)
+    assert memories[1]() is None
+    del used
+    assert memories[0]() is None
+
+
+async def test_a_transfer_returns_its_memory_at_its_end():
+    async with Direct(1) as direct:
+        direct.buffer()
+        memory = weakref.ref(direct._buffers._all[0])
+    assert memory() is None
