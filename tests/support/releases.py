@@ -9,7 +9,7 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-__all__ = ["FIRST", "SECOND", "extract", "python_path"]
+__all__ = ["FIRST", "SECOND", "extract", "python_path", "unpack"]
 
 FIRST = "6fa53a4"
 """The commit of the first release."""
@@ -30,6 +30,14 @@ _MEMBERS = (
 )
 
 
+def unpack(archive: tarfile.TarFile, folder: Path) -> None:
+    """Only for the project's own archives: Python before 3.11.4 has no filters."""
+    archive.extraction_filter = getattr(tarfile, "data_filter", None)
+    for member in archive:
+        member.uid, member.gid, member.uname, member.gname = os.getuid(), os.getgid(), "", ""
+        archive.extract(member, folder)
+
+
 def extract(commit: str, folder: Path) -> Path:
     """Put the release's files into ``folder``. Raises :class:`LookupError` where this clone lacks the commit."""
     command = ["git", "archive", commit]
@@ -37,7 +45,7 @@ def extract(commit: str, folder: Path) -> Path:
     if done.returncode:
         raise LookupError(f"{' '.join(command)}: {done.stderr.decode(errors='replace').strip()}")
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(folder, filter="data")
+        unpack(archive, folder)
     _isolate_with_own_source(folder)
     return folder
 

@@ -37,6 +37,7 @@ from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.ledger import MemoryLog
 
 __all__ = ["ReleaseData", "Upgraded", "upgraded"]
+from tests.support.releases import unpack
 
 DATA = Path(__file__).parents[2] / "data"
 _ANY_PORT = re.compile(r'^(listen|admin_listen) = ".*"$', re.MULTILINE)
@@ -47,7 +48,7 @@ class ReleaseData:
 
     def __init__(self, release: str, folder: Path) -> None:
         with tarfile.open(DATA / release / "data.tar.xz") as archive:
-            archive.extractall(folder, filter="data")
+            unpack(archive, folder)
         self.folder = folder
         self.facts: dict[str, Any] = json.loads((folder / "facts.json").read_text())
         self._ahead = round(self.facts["written_at"] - time.time()) + 1
