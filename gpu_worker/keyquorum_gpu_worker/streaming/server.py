@@ -85,7 +85,8 @@ class Server:
         self._device, self._nodes, self._window, self._owner = device, nodes, window, owner
         self._maps_uncached = False
         self._unwanted: SimpleQueue[tuple[int, int] | None] = SimpleQueue()
-        self._cache = None if room is None else PageCache(room, lambda *piece: self._unwanted.put(piece))
+        put = self._unwanted.put  # a cycle through ``self`` would keep the data set's key after the unmount
+        self._cache = None if room is None else PageCache(room, lambda *piece: put(piece))
         self._names = lru_cache(64)(lambda number: list((nodes[number - 1].children or {}).items()))
         threading.Thread(target=self._run, args=(ended,), name="data-set", daemon=True).start()
 

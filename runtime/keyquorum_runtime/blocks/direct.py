@@ -33,8 +33,8 @@ class Direct:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        for connection in self._idle:
-            connection.close()
+        while self._idle:
+            self._idle.pop().close()
         await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
         self._buffers.release()
 

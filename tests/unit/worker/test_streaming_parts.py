@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import gc
 import io
 import os
 import subprocess
@@ -296,3 +297,16 @@ async def test_a_transfer_returns_its_memory_at_its_end():
         direct.buffer()
         memory = weakref.ref(direct._buffers._all[0])
     assert memory() is None
+
+
+def test_nothing_keeps_the_key_of_a_data_set_after_the_unmount(tmp_path):
+    """The key is in the function that loads the window's blocks."""
+    window, gone = Window(lambda index: Future(), 4, plaintext_before(4)), threading.Event()
+    weakref.finalize(window, gone.set)
+    gc.disable()
+    try:
+        with mounted(tmp_path, window, room=0):
+            del window
+        assert gone.wait(30)
+    finally:
+        gc.enable()
