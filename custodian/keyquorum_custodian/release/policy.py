@@ -7,8 +7,9 @@ that this custodian's clock has ever shown. It is saved in the keystore.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cache, partial
+from itertools import product
 from typing import Final, TypeVar
 
 from keyquorum_core.attestation.appraisal import Appraisal
@@ -104,15 +105,15 @@ class _Kept:
 
 
 class _Upcoming(_Kept):
-    """The bundle and the lists with the changes that wait. A kind can have several, and ``place`` chooses one."""
+    """The bundle and the lists with the changes that wait. ``places`` chooses one for each kind, or none."""
 
-    def __init__(self, seat: Seat, bulletins: Bulletins, place: int) -> None:
+    def __init__(self, seat: Seat, bulletins: Bulletins, places: Mapping[str, int | None]) -> None:
         _Kept.__init__(self, seat, bulletins)
-        self._place = place
+        self._places = places
 
     def _find(self, kind: BulletinKind[T]) -> Accepted[T] | None:
-        upcoming = self._bulletins.upcoming(kind)
-        return upcoming[self._place] if self._place < len(upcoming) else self._bulletins.find(kind)
+        upcoming, place = self._bulletins.upcoming(kind), self._places[kind.name]
+        return upcoming[place] if place is not None and place < len(upcoming) else self._bulletins.find(kind)
 
 
 class CustodianPolicy(PolicySeat):
@@ -120,9 +121,10 @@ class CustodianPolicy(PolicySeat):
 
     def __init__(self, seat: Seat, quorum: QuorumFacts, bulletins: Bulletins, time: KeptTime) -> None:
         PolicySeat.__init__(self, seat, quorum, _Kept(seat, bulletins), time, how_to_install=_HOW_TO_INSTALL)
-        self._waiting = [partial(bulletins.upcoming, kind) for kind in policy_kinds(seat)]
+        self._bulletins = bulletins
+        self._kinds = policy_kinds(seat)
         make = partial(PolicySeat, seat, quorum, how_to_install=_HOW_TO_INSTALL)
-        self._next_seat = cache(lambda place: make(_Upcoming(seat, bulletins, place), time))
+        self._next_seat = cache(lambda places: make(_Upcoming(seat, bulletins, dict(places)), time))
         self._kept_time = time
         self._workers: Cache[tuple[str, str, str, int], WorkerFacts] = Cache(_KEPT_WORKERS)
 
@@ -139,7 +141,18 @@ class CustodianPolicy(PolicySeat):
         return [self.in_force(), *(seat.in_force() for seat in self._next_seats())]
 
     def _next_seats(self) -> list[PolicySeat]:
-        return [self._next_seat(place) for place in range(max(len(upcoming()) for upcoming in self._waiting))]
+        if not any(map(self._bulletins.upcoming, self._kinds)):
+            return []
+        # A policy and a list restrict only together. An undecided change of one must not part the decided pair.
+        choices = product(*map(self._places, self._kinds))
+        return [self._next_seat(each) for each in choices if any(place is not None for _, place in each)]
+
+    def _places(self, kind: BulletinKind[object]) -> list[tuple[str, int | None]]:
+        """The versions of ``kind`` that restrict. None is the accepted one."""
+        places: list[int | None] = [*range(len(self._bulletins.upcoming(kind)))]
+        if not places or self._bulletins.digest(kind.name):
+            places.append(None)
+        return [(kind.name, place) for place in places]
 
     def check_recipient(
         self, job: JobFacts, appraisal: Appraisal | None, *, logged: bool, approvals: FindApprovals | None = None

@@ -30,6 +30,7 @@ from keyquorum_core.revocations import Revocations, check_dates
 __all__ = ["KINDS", "Trusted", "cosign", "kind_named", "make", "read_as", "renew"]
 
 T = TypeVar("T")
+_VERSIONS_A_SECOND: Final = 1_000_000
 
 KINDS: Final[Mapping[str, tuple[str, str]]] = {
     "reference-values": ("keyquorum_core.attestation.reference", "REFERENCE_VALUES"),
@@ -97,6 +98,9 @@ def make(
 def cosign(envelope: bytes, signers: Sequence[Identity]) -> tuple[Bulletin, bytes]:
     """Add signatures to a document. Raises :class:`MalformedError`, and ``NOT_YET_VALID`` for future revocations."""
     bulletin = peek_bulletin(envelope)
+    # Nothing could replace the highest version. This bound rises with the clock, so that a next one is always left.
+    if bulletin.version > time.time() * _VERSIONS_A_SECOND:
+        raise MalformedError(Reason.BULLETIN, f"{bulletin.name} skips too many versions", next_step="Do not sign it.")
     value = (Transfer if bulletin.kind == TRANSFER else kind_named(bulletin.kind)).read(bulletin)
     if isinstance(value, Revocations):
         check_dates(value, int(time.time()) + MAX_AHEAD)

@@ -18,7 +18,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.report import Needs, Report, absence_outcome, newest_outcome
 from keyquorum_core.changes.agreement import Confirmation, Statements
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason, StateError, UnavailableError
@@ -196,6 +196,10 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
     if not cluster_id:
         return held
     changes, document = Changes(connection, profile), held.document
+    # The next list would take over the entries of a pilot cluster with the same name and operators.
+    if document is not None and not document.cluster_id and not await _was_upgraded(changes, profile):
+        _LOG.warning("warning: the coordinator shows the revocations of another cluster. They are ignored")
+        held, document = HeldRevocations(None, ()), None
     reading = await changes.ask([_TOPIC], [document.digest] if document else [], contents=True)
     try:
         stated = reading.statements.newest(_TOPIC)
@@ -210,6 +214,15 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
     if newest is not None and (document is None or not document.cluster_id or document.version < newest.version):
         held, reading = replace(held, document=newest), await changes.ask([_TOPIC], [newest.digest])
     return _stated(held, reading.statements)
+
+
+async def _was_upgraded(changes: Changes, profile: Profile) -> bool:
+    """Whether the cluster has had a roster without an id. Raises ``NO_QUORUM`` if only the custodians could tell."""
+    roster = profile.roster
+    first = profile.earlier.get(roster.first_roster) if roster.first_roster else roster
+    if first is not None:
+        return first.version > 1
+    return bool((await changes.read([UPGRADED])).statements.newest(UPGRADED).digest)
 
 
 def _only_restricts(held: HeldRevocations, after: HeldRevocations | None = None) -> bool:

@@ -176,7 +176,15 @@ async def _ask_coordinator(session: Session, target: str, text: str) -> Claimed[
 
 
 def unambiguous(target: str, text: str, found: tuple[str, ...]) -> tuple[str, ...]:
-    """``found``, unless the text may mean only one of them. Raises ``MALFORMED`` then."""
+    """``found``, unless it may be incomplete, or the text may mean only one of them. Raises ``MALFORMED`` then."""
+    # A search ends at this number. A host could report so many devices that its chip is left out.
+    if len(found) >= MAX_FOUND:
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{text} fits too many subjects",
+            expected=f"fewer than {MAX_FOUND}",
+            next_step="Give each one in full. For a machine, begin with its chip.",
+        )
     if len(found) > 1 and (target not in ("hardware", "measurement") or is_beginning(text.rpartition(":")[2])):
         raise MalformedError(
             Reason.MALFORMED, f"{text} fits several subjects", actual=", ".join(found[:4]), next_step="Give it in full."

@@ -357,8 +357,9 @@ def _subjects(
     here = known_here(found, Revocations.read(listed) if listed else NOTHING, wish.target, text)
     if wish.offline or wish.unknown:
         return here or require_exact(wish.target, text, f"you gave {'--offline' if wish.offline else '--unknown'}")
-    # An owner could make two identities that begin alike. The listed one would be revoked again, and not the other.
-    if here and (wish.lift or wish.target != "owner" or text in here):
+    # An owner could make two identities that begin alike, and a host could report a machine's name as an id. The listed
+    # one would be revoked again, and not the other.
+    if here and (wish.lift or wish.target not in ("owner", "hardware") or text in here):
         return here
     with output.client_of(profile, passphrase_file) as client:
         try:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, TypeVar
 
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import JOB_ID, MAX_INTEGER
+from keyquorum_core.operators.bulletin import BulletinKind
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.subjects import MAX_FOUND, Known, find, is_beginning
 from keyquorum_custodian.keystore.database import blob
@@ -16,6 +17,7 @@ from keyquorum_custodian.node import Node
 
 __all__ = ["subjects"]
 
+T = TypeVar("T")
 _RECENT: Final = "number > (SELECT max(number) FROM releases) - 100000"
 """No release is answered while this custodian searches."""
 
@@ -48,8 +50,15 @@ def _workers(node: Node, text: str) -> Iterator[Known]:
     yield from (Known(each.removeprefix("worker:")) for each in _quarantined(node) if each.startswith("worker:"))
 
 
+def _versions(node: Node, kind: BulletinKind[T]) -> Iterator[T]:
+    if (accepted := node.bulletins.last(kind)) is not None:
+        yield accepted
+    # The coordinator could ask only custodians whose review is late, and so have a replaced chip or image revoked.
+    yield from (each.value for each in node.bulletins.upcoming(kind))
+
+
 def _hardware(node: Node, text: str) -> Iterator[Known]:
-    if (inventory := node.bulletins.last(INVENTORY)) is not None:
+    for inventory in _versions(node, INVENTORY):
         yield from (Known(str(each), (machine.name,)) for each, machine in inventory.machines.items())
     yield from (Known(each) for each in _quarantined(node) if not each.startswith("worker:"))
 
@@ -59,7 +68,7 @@ def _quarantined(node: Node) -> Iterator[str]:
 
 
 def _measurements(node: Node, text: str) -> Iterator[Known]:
-    if (reference := node.bulletins.last(REFERENCE_VALUES)) is not None:
+    for reference in _versions(node, REFERENCE_VALUES):
         yield from (Known(f"{kind}:{value}", (name,)) for kind, name, value in reference.measurements())
 
 
