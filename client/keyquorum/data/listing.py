@@ -27,6 +27,7 @@ from keyquorum_core.changes.owners import (
     ended,
     granted,
     removal_id,
+    replaced,
     withdrawn,
 )
 from keyquorum_core.changes.topics import UPGRADED, Topic
@@ -75,17 +76,27 @@ async def _require_undisputed(changes: Changes, header: DataSetHeader, heir: Pub
     """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
     about = header.description
     for other in await rivals(changes, about, heir):
-        topic, removal = Topic(DataSetValue.KIND, about.name, other), ended(other, removal_id(header.digest))
-        value = await _data_set_in(changes, topic)
+        value = await _data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
         if value is not None and value.owner == about.owner:
             if value.digest:
                 raise _disputed(header)
-        elif not (await changes.read([removal])).statements.newest(removal).digest:
+        elif not await _may_have_removed(changes, header, other):
             continue
         # A removal holds until that identity, or one of its heirs, signs for this data set.
         own = await _data_set_in(changes, Topic(DataSetValue.KIND, about.name, about.owner_identity))
         if own is None or own.signer is None or not await leads_to(changes, other, own.signer):
             raise _disputed(header)
+
+
+async def _may_have_removed(changes: Changes, header: DataSetHeader, other: PublicIdentity) -> bool:
+    """Whether ``other`` can have taken the name from this data set, although its present value does not show that."""
+    name = header.description.name
+    # An heir has one topic for all owners' names. Only the mark outlasts its next push as another owner.
+    marks = replaced(other, name), ended(other, removal_id(header.digest))
+    topic = Topic(DataSetValue.KIND, name, other)
+    statements = (await changes.read([topic, *marks])).statements
+    # A continuation could leave out the push or the removal.
+    return any(map(statements.is_left_out, (topic, *marks))) or any(statements.newest(each).digest for each in marks)
 
 
 async def _data_set_in(changes: Changes, topic: Topic) -> DataSetValue | None:
@@ -115,10 +126,15 @@ class Listing:
 
     # -- data sets and grants ------------------------------------------------------------------------------------------
 
-    async def name(self, header: DataSetHeader) -> None:
-        """Give the data set its name. The grants of another data set with this name end."""
+    async def name(self, header: DataSetHeader) -> bool:
+        """Give the data set its name. The grants of another data set with this name end.
 
-        def change(value: DataSetValue, _: Reading) -> DataSetValue | None:
+        Returns whether the ledger had a change of this name before."""
+        was_used = False
+
+        def change(value: DataSetValue, reading: Reading) -> DataSetValue | None:
+            nonlocal was_used
+            was_used |= bool(reading.statements.newest(value.topic).digest)
             return None if value.digest == header.digest else replace(value, digest=header.digest, grants=())
 
         sent, what = self._data_set(header), f"the name {header.description.name}"
@@ -129,6 +145,7 @@ class Listing:
         if has_others and not (await self._newest(sent)).digest:
             message = f"the custodians that answer have no data set {sent.name}: another command may have removed it"
             raise StateError(Reason.STATE, message, next_step="Push it again if it should have this name.")
+        return was_used
 
     async def remove(self, header: DataSetHeader, *, by_name: bool) -> None:
         """Take the name away, and end the grants."""
@@ -176,20 +193,20 @@ class Listing:
         if (owner := header.description.owner) != self._owner.name:
             message = f"data set {header.description.name} is of {owner}, not of {self._owner.name}"
             raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=f"Act for {owner} to grant it.")
-        new, replaced = ListedGrant.of(grant), list[str]()
+        new, ending = ListedGrant.of(grant), list[str]()
 
         def change(value: DataSetValue, reading: Reading) -> DataSetValue:
             if reading.statements.newest(value.topic).digest and value.digest != header.digest:
                 raise _another(value.name, value.digest, header) if value.digest else _no_data_set(value.name)
             others = [each for each in self._in_date(value.grants) if each.id != new.id]
             # A hidden attempt may have ended some already.
-            replaced.extend(each.id for each in others if each.overlaps(new) and each.id not in replaced)
-            kept = [each for each in others if each.id not in replaced]
+            ending.extend(each.id for each in others if each.overlaps(new) and each.id not in ending)
+            kept = [each for each in others if each.id not in ending]
             return replace(value, digest=header.digest, grants=_with(kept, new, "grants"))
 
         with _report() as report:
             await self._update(report, self._data_set(header), change, f"grant {grant.id}", adds=grant.id)
-        return report.decided, tuple(replaced)
+        return report.decided, tuple(ending)
 
     async def grants_to(self, data: str, to: str) -> list[ListedGrant]:
         """The grants to this owner that have not ended, of the data set with this name or digest."""

@@ -97,22 +97,30 @@ async def _enter(report: Report, changes: Changes, notice: DataNotice, owner: Lo
 
 
 async def track(
-    session: Session, key_id: str, file_id: str, epochs: Collection[int], before: Collection[int] = ()
+    session: Session,
+    key_id: str,
+    file_id: str,
+    epochs: Collection[int],
+    before: Collection[int] = (),
+    *,
+    as_of: float | None = None,
 ) -> None:
     """Report that a thing now depends on ``epochs`` instead of ``before``. ``file_id`` is no one's choice.
 
     It is written already, so a failure is only logged as a warning."""
-    await _move(session, key_id, {(each, file_id) for each in epochs}, {(each, file_id) for each in before})
+    await _move(session, key_id, {(each, file_id) for each in epochs}, {(each, file_id) for each in before}, as_of)
 
 
-async def _move(session: Session, key_id: str, now: set[tuple[int, str]], before: set[tuple[int, str]]) -> None:
+async def _move(
+    session: Session, key_id: str, now: set[tuple[int, str]], before: set[tuple[int, str]], as_of: float | None = None
+) -> None:
     """Both sets have epochs with ids. Nothing is deregistered unless everything was registered."""
     try:
         for change, pairs in ((REGISTER, now - before), (DEREGISTER, before - now)):
             with notice_report() if pairs and session.profile.roster.cluster_id else nullcontext() as report:
                 for epoch in sorted({epoch for epoch, _ in pairs}):
                     files = [file_id for of, file_id in pairs if of == epoch]
-                    await notify(session, key_id, epoch, change, files, report=report)
+                    await notify(session, key_id, epoch, change, files, report=report, as_of=as_of)
     except KeyquorumError as error:
         _LOG.warning(
             "The custodians may not know which epoch of key %s file %s needs (%s). See `keyquorum data register`.",

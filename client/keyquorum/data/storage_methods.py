@@ -91,12 +91,14 @@ class StorageMethods:
         entry = await store.get(name, earlier=True)
         if not force:
             await require_unused(store.connection, entry.header, also_grants=not end_grants)
+        # The coordinator could delay this command until the data set is pushed again. That registration must win.
+        began = self._session.clock()
         if (listing := await Listing.of(self._session)) is not None:
             if entry.facts.earlier_identity:  # only that identity could change its list
                 await listing.remove_earlier(entry.header)
             else:
                 await listing.remove(entry.header, by_name=name == entry.facts.name)
-        await store.remove(entry.header)
+        await store.remove(entry.header, began)
         return entry.facts
 
     async def data_rewrap(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import AsyncGenerator
 from dataclasses import asdict, dataclass
 from typing import Final
 
@@ -139,7 +139,9 @@ class Store:
             raise RefusedError(
                 Reason.EPOCH, "the coordinator keeps an older header", expected=header.epoch, actual=epoch
             )
-        await self._track(header, {epoch} - confirmed, before - {epoch})
+        # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
+        earlier = {each for each in before if each < epoch}
+        await track(self._session, header.key_id, _file_id(header), {epoch} - confirmed, earlier)
         return entry
 
     async def blocks(self, header: DataSetHeader) -> dict[int, bytes]:
@@ -153,21 +155,21 @@ class Store:
         name = pb.DataSetName(name=header.digest)
         answer = await self.connection.unary(self._stub.Complete, name, timeout=_LISTING_SECONDS)
         entry = await self._open(answer, name.name)
-        if (listing := await Listing.of(self._session)) is not None:
-            await listing.name(header)
+        listing = await Listing.of(self._session)
+        if listing is not None and await listing.name(header):
+            # The coordinator could delay this push until a removal has ended its first registration.
+            await track(self._session, header.key_id, _file_id(header), {max(header.epoch, entry.header.epoch)})
         return entry
 
-    async def remove(self, header: DataSetHeader) -> None:
+    async def remove(self, header: DataSetHeader, as_of: float) -> None:
+        """Delete the stored copy, and end its registrations from before ``as_of`` (unix seconds)."""
         name = pb.DataSetName(name=header.digest, deletion=await order_deletion(self._session, DATA_SET, header.digest))
         try:
             ignored(await self.connection.unary(self._stub.Remove, name, timeout=_LISTING_SECONDS))
         except StateError as error:
             if error.reason is not Reason.NOT_FOUND:  # a repeated call, after the first answer was lost
                 raise
-        await self._track(header, (), {header.epoch})
-
-    async def _track(self, header: DataSetHeader, epochs: Collection[int], before: Collection[int]) -> None:
-        await track(self._session, header.key_id, _file_id(header), epochs, before)
+        await track(self._session, header.key_id, _file_id(header), (), {header.epoch}, as_of=as_of)
 
     async def _check_own(self, header: DataSetHeader) -> None:
         about, owner = header.description, await self._session.unlocked("owner")

@@ -1,21 +1,25 @@
 """The coordinator delays one command while another one runs. If both succeed, the result is that of some order (G9)."""
 
 import asyncio
+import time
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
+from keyquorum.admin.collateral import delivery
 from keyquorum.cluster.changes import Changes
 from keyquorum.data.listing import Listing
 from keyquorum.data.small.epochs import Epochs
 from keyquorum_core.changes.owners import DataSetValue, Notice
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.adversarial.promises import test_keys_as_stated
 from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect
 from tests.explore.owners import cluster as model
+from tests.support.vendors.vendor_services import appoint
 
 older, scene = test_keys_as_stated.older, test_keys_as_stated.scene
 
@@ -24,10 +28,10 @@ def delay(monkeypatch, of, method, meanwhile):
     """The next call of this method gets its first answer only after ``meanwhile``."""
     honest = getattr(of, method)
 
-    async def delayed(*given):
+    async def delayed(*given, **how):
         monkeypatch.setattr(of, method, honest)
         await meanwhile()
-        return await honest(*given)
+        return await honest(*given, **how)
 
     monkeypatch.setattr(of, method, delayed)
 
@@ -72,6 +76,17 @@ async def test_no_release_ends_an_epoch_that_may_decrypt(scene, monkeypatch, del
         if state.epochs[-1].release_at is not None:
             node.data_notices.keep_entered(release, node.reader.read)
         assert dependents(node.keystore, "key-1", 1)
+
+
+async def test_a_replaced_appointment_is_not_reported_as_delivered(scene):
+    operator, roster = scene.committee.operator.identity, scene.committee.roster
+    first = replace(peek_bulletin(appoint(operator, [operator], int(time.time()))), cluster_id=roster.cluster_id)
+    second = replace(first, version=2, replaces=first.digest)
+    async with connect(scene) as client:
+        where = client._session.connection("operator"), client._session.profile
+        for each in (first, first, second, second):
+            assert await delivery._enter(*where, sign_bulletin(each, [operator])) == ""
+        assert "a later change has replaced it" in await delivery._enter(*where, sign_bulletin(first, [operator]))
 
 
 async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypatch):

@@ -131,6 +131,36 @@ def test_a_recovery_gives_no_name_back_to_a_removed_or_replaced_data_set(scene, 
     assert by_name(scene, replace(carol, name="hospital"), old) == "ok"
 
 
+def test_a_removal_holds_after_the_heir_has_used_the_name_for_its_own_data(scene):
+    """Bob has one topic for both owners' names, so his push takes the place of the removal."""
+    adds_grant(scene, scene.hospital, scene.hospital)
+    scene.transfer(scene.admit("hospital"))
+    new, listing = scene.sealed(scene.heir, name="scans"), listing_of(scene, scene.heir)
+    asyncio.run(listing.name(new))
+    asyncio.run(listing.remove(new, by_name=True))
+    pushes(scene, scene.bob, "scans")
+    scene.transfer(by_operators=True)
+    assert by_name(scene, scene.heir, scene.recoverable) is Reason.DIGEST
+    asyncio.run(listing_of(scene, scene.heir).name(scene.recoverable))
+    assert by_name(scene, scene.heir, scene.recoverable) == "ok"
+
+
+@pytest.mark.parametrize("command", ["push", "remove by digest"])
+def test_a_change_that_a_continuation_loses_still_disputes_the_name(scene, command):
+    adds_grant(scene, scene.hospital, scene.hospital)
+    again, before = scene.admit("hospital"), list(scene.committee.ledger.contents)
+    scene.miss_decisions()
+    if command == "push":
+        pushes(scene, again, "scans")
+    else:
+        asyncio.run(listing_of(scene, again).remove_earlier(scene.recoverable))
+    scene.continues(*before)
+    scene.transfer(heir=again, by_operators=True)
+    assert by_name(scene, again, scene.recoverable) is Reason.DIGEST
+    asyncio.run(listing_of(scene, again).name(scene.recoverable))
+    assert by_name(scene, again, scene.recoverable) == "ok"
+
+
 def test_an_inherited_name_holds_beside_the_heirs_own_data(scene):
     adds_grant(scene, scene.hospital, scene.hospital)
     pushes(scene, scene.bob, "scans")

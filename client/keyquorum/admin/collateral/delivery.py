@@ -10,6 +10,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.report import Needs, Report
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
 from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -60,15 +61,16 @@ async def _enter(connection: Connection, profile: Profile, appointment: bytes) -
     change, changes = peek_bulletin(appointment), Changes(connection, profile)
     if not change.cluster_id:  # it is from before the upgrade
         return ""
-    step = "It must name the one before it: see --replaces of `keyquorum bulletin create`."
+    step = "Use the newest appointment. It must name the one before it: see --replaces of `keyquorum bulletin create`."
+    topic = Topic(change.kind)  # a replaced appointment is still in the ledger
     try:
-        statements = (await changes.ask(changes=[change.digest])).statements
+        statements = (await changes.ask([topic], [change.digest])).statements
         try:
             with Report(Needs.LEDGER, step, warns=False) as report:
-                report.take(statements, change.digest, "the appointment", restricts=True)
+                report.take(statements, change.digest, "the appointment", restricts=True, topic=topic)
         except UnavailableError:
             with Report(Needs.LEDGER, step, warns=False) as report:
-                await report.enter(changes, appointment, "the appointment", restricts=True)
+                await report.enter_as_newest(changes, appointment, "the appointment", topic, restricts=True)
     except KeyquorumError as error:
-        return f"custodians may still accept an earlier signer: {error}"
+        return f"custodians may accept another signer: {error}"
     return ""

@@ -1,0 +1,128 @@
+"""Real clients push and remove data sets: in commands that overlap, and as the heir of several names."""
+
+import asyncio
+import secrets
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+import keyquorum
+from keyquorum.data import store
+from keyquorum.data.listing import Listing
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum_coordinator.api.changes import ChangesService
+from keyquorum_core.changes.owners import DataSetValue
+from keyquorum_core.errors import Reason
+from keyquorum_custodian.trust.data_notices import dependents
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails
+from tests.adversarial.transitions.test_overlapping_commands import delay
+from tests.integration.worker import test_inherited_services
+from tests.support.custodian import PASSPHRASE
+from tests.support.scenes.changes import owners_change
+
+older, owners = test_inherited_services.older, test_inherited_services.owners
+
+
+@pytest.fixture(autouse=True)
+def _transfers_count_at_once(monkeypatch):
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+
+
+async def sealed(owners, client):
+    folder = owners.committee.folder
+    source, out = folder / "source", folder / secrets.token_hex(8)
+    source.write_text("scans")
+    keys = {"to": await client.key_export("key-1"), "identity": folder / "alice.key.json", "passphrase": PASSPHRASE}
+    await asyncio.to_thread(keyquorum.seal, source, out, name="scans", **keys, **ABOUT)
+    return out
+
+
+async def kept_epochs(owners):
+    await owners.enter()
+    return [[each.epoch for each in dependents(node.keystore, "key-1")] for node in owners.committee.nodes.values()]
+
+
+@pytest.mark.parametrize("delayed", ["data remove", "data push"])
+async def test_a_data_set_that_has_its_name_keeps_its_epoch(owners, monkeypatch, delayed):
+    async with connect(owners.scene) as client:
+        path = await sealed(owners, client)
+        if delayed == "data remove":
+            await client.data_push(path)
+            delay(monkeypatch, store, "track", lambda: client.data_push(path))
+            await client.data_remove("scans")
+        else:
+            delay(monkeypatch, Listing, "name", lambda: client.data_remove("scans"))
+            await client.data_push(path)
+        await store.require_meant(client._session, read_sealed(path))
+        assert await kept_epochs(owners) == [[1]] * 3
+        await client.data_push(path)
+        await client.data_remove("scans")
+    assert await kept_epochs(owners) == [[]] * 3
+
+
+async def test_a_push_of_an_older_header_does_not_release_the_epoch_of_a_rewrap(owners, monkeypatch):
+    """The coordinator answers the push with the older header. Each command would release the other's epoch."""
+    honest = store.Store._open
+
+    async with connect(owners.scene) as client:
+        await client.data_push(path := await sealed(owners, client))
+        await client.key_rotate("key-1")
+        await client.data_rewrap("scans")
+        assert await kept_epochs(owners) == [[2]] * 3
+        headers = [read_sealed(path), None]
+
+        async def older_at_last(*given, **how):
+            entry = await honest(*given, **how)
+            return replace(entry, header=headers.pop() or entry.header)
+
+        monkeypatch.setattr(store.Store, "_open", older_at_last)
+        await store.Store(client._session).announce(read_sealed(path))
+    assert await kept_epochs(owners) == [[1, 2]] * 3
+
+
+async def names(owners, keys, owner, digest):
+    value = DataSetValue(owner=owner, identity=keys.identity.public, name="scans", digest=digest)
+    await owners.enter(owners_change(owners.committee, keys.identity, value))
+    return value
+
+
+@pytest.mark.parametrize("used_by", ["the heir", "an earlier heir"])
+async def test_an_heir_removes_a_name_that_is_also_used_for_another_owner(owners, monkeypatch, used_by):
+    dora, bob = owners.new("dora"), owners.new("bob")
+    inherited = await names(owners, dora, "dora", "a" * 64)
+    await owners.transfer(dora, bob)
+    if used_by == "an earlier heir":
+        other = await names(owners, bob, "bob", "b" * 64)
+    await owners.transfer(bob, owners.alice)
+    if used_by == "the heir":
+        other = await names(owners, owners.alice, "bob", "b" * 64)
+    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
+    about = SimpleNamespace(name="scans", owner_identity=dora.identity.public)
+    async with connect(owners.scene) as client:
+        listing = await Listing.of(client._session)
+        await listing.remove(SimpleNamespace(description=about, digest="a" * 64), by_name=True)
+        assert [(await listing._newest(each)).digest for each in (inherited, other)] == ["", "b" * 64]
+
+
+async def test_an_heir_uses_a_name_that_it_has_removed_for_another_owner_and_reads_no_list_of_a_stranger(owners):
+    await owners.transfer(owners.new("dora"), owners.alice)
+    await names(owners, owners.alice, "dora", "")
+    erin, frank = owners.new("erin"), owners.new("frank")
+    strangers = [await names(owners, each, each.name, "a" * 64) for each in (erin, frank)]
+    await owners.transfer(erin, frank)
+    async with connect(owners.scene) as client:
+        await client.data_push(await sealed(owners, client))
+        for each in strangers:
+            await fails(Reason.DIGEST, (await Listing.of(client._session))._newest(each))
+
+
+@pytest.mark.parametrize(("role", "delegation"), [("owner", None), ("owner", "of a team"), ("worker", None)])
+async def test_no_delegate_or_worker_reads_lists_because_it_has_the_name_of_an_heir(role, delegation):
+    withdrawals = AsyncMock(**{"heirs.of_name.return_value": SimpleNamespace(heir="bob")})
+    peer = SimpleNamespace(role=role, name="lab", actor="bob", delegation=delegation)
+    reads = await ChangesService(None, None, None, None, withdrawals)._has_inherited(
+        peer, SimpleNamespace(owner="dora")
+    )
+    assert reads is (role == "owner" and delegation is None)
