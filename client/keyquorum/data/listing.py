@@ -34,7 +34,7 @@ from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
@@ -69,30 +69,28 @@ async def require_meant(session: Session, header: DataSetHeader) -> None:
     me = await session.unlocked("owner")
     if about.owner == me.name and about.owner_identity != me.owner_identity:
         # A transfer could give the name back to a data set that another identity has replaced or removed.
-        await _require_undisputed(changes, header, me.owner_identity)
+        await _require_undisputed(changes, about, header.digest, me.owner_identity)
 
 
-async def _require_undisputed(changes: Changes, header: DataSetHeader, heir: PublicIdentity) -> None:
+async def _require_undisputed(changes: Changes, about: Description, digest: str, heir: PublicIdentity) -> None:
     """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
-    about = header.description
     for other in await rivals(changes, about, heir):
         value = await _data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
         if value is not None and value.owner == about.owner:
             if value.digest:
-                raise _disputed(header)
-        elif not await _may_have_removed(changes, header, other):
+                raise _disputed(about, digest)
+        elif not await _may_have_removed(changes, about.name, digest, other):
             continue
         # A removal holds until that identity, or one of its heirs, signs for this data set.
         own = await _data_set_in(changes, Topic(DataSetValue.KIND, about.name, about.owner_identity))
         if own is None or own.signer is None or not await leads_to(changes, other, own.signer):
-            raise _disputed(header)
+            raise _disputed(about, digest)
 
 
-async def _may_have_removed(changes: Changes, header: DataSetHeader, other: PublicIdentity) -> bool:
+async def _may_have_removed(changes: Changes, name: str, digest: str, other: PublicIdentity) -> bool:
     """Whether ``other`` can have taken the name from this data set, although its present value does not show that."""
-    name = header.description.name
     # An heir has one topic for all owners' names. Only the mark outlasts its next push as another owner.
-    marks = replaced(other, name), ended(other, removal_id(header.digest))
+    marks = replaced(other, name), ended(other, removal_id(digest))
     topic = Topic(DataSetValue.KIND, name, other)
     statements = (await changes.read([topic, *marks])).statements
     # A continuation could leave out the push or the removal.
@@ -154,6 +152,11 @@ class Listing:
             return _removed(value) if by_name or value.digest in ("", header.digest) else None
 
         sent, what = self._data_set(header), f"the removal of {header.description.name}"
+        if not by_name and sent.identity != self._owner.owner_identity:
+            named = (await self._newest(sent)).digest
+            # The value of another data set is signed again, and that would give a removed one its name back.
+            if named not in ("", header.digest):
+                await _require_undisputed(self._changes, header.description, named, self._owner.owner_identity)
         with _report() as report:
             with report.attempt():
                 await self._update(report, sent, change, what, restricts=True)
@@ -553,12 +556,11 @@ def _no_data_set(name: str) -> StateError:
     )
 
 
-def _disputed(header: DataSetHeader) -> RefusedError:
-    about = header.description
+def _disputed(about: Description, digest: str) -> RefusedError:
     return RefusedError(
         Reason.DIGEST,
         f"another identity of {about.owner} has used or removed the name {about.name}, so it was not passed on",
-        actual=header.digest,
+        actual=digest,
         next_step="Use the digest of the data set that you mean, or push that one again with `keyquorum data push`.",
     )
 

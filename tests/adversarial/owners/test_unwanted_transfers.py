@@ -169,6 +169,7 @@ async def test_a_rewrap_by_name_does_not_move_a_data_set_that_had_the_name_earli
     """The owner would believe that its data has left a stolen epoch, and the removed data would outlast an erasure."""
     monkeypatch.setattr("keyquorum.data.storage_methods.rewrap_header", AsyncMock(side_effect=AssertionError))
     earlier, present = scene.sealed(name="notes"), scene.sealed(name="notes", classification="public")
+    monkeypatch.setattr("keyquorum.data.store.track", AsyncMock())
     for each in (earlier, present):
         await Store(session_of(scene, scene.hospital, each)).complete(each)
     with pytest.raises(RefusedError) as caught:

@@ -1,6 +1,7 @@
 """An owner loses its key and joins again. No later transfer brings back what the new identity has ended (G9)."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -158,6 +159,21 @@ def test_a_change_that_a_continuation_loses_still_disputes_the_name(scene, comma
     scene.transfer(heir=again, by_operators=True)
     assert by_name(scene, again, scene.recoverable) is Reason.DIGEST
     asyncio.run(listing_of(scene, again).name(scene.recoverable))
+    assert by_name(scene, again, scene.recoverable) == "ok"
+
+
+def test_the_removal_of_an_older_version_gives_no_name_back(scene):
+    """The coordinator lists that version as an unfinished upload. Its removal would sign the name's value again."""
+    adds_grant(scene, scene.hospital, scene.hospital)
+    again, older = scene.admit("hospital"), replace(scene.recoverable, digest="a" * 64)
+    listing = listing_of(scene, again)
+    asyncio.run(listing.remove_earlier(scene.recoverable))
+    scene.transfer(heir=again, by_operators=True)
+    with suppress(RefusedError):
+        asyncio.run(listing.remove(older, by_name=False))
+    assert by_name(scene, again, scene.recoverable) is Reason.DIGEST
+    asyncio.run(listing.name(scene.recoverable))
+    asyncio.run(listing.remove(older, by_name=False))
     assert by_name(scene, again, scene.recoverable) == "ok"
 
 

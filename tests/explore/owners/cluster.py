@@ -132,6 +132,7 @@ class Cluster:
     async def read(self, *_, **__):
         statements = Stub(newest=self.newest, decided=self.newest, problems={}, valid={}, reached=lambda _: NOW)
         statements.absence = statements.confirmation_as_newest = lambda *_, **__: _IN_FORCE
+        statements.is_left_out = lambda _: False
         return Stub(statements=statements, content=lambda stated: self.contents[stated.digest])
 
     ask = read

@@ -248,7 +248,7 @@ class Story:
         await self.command(
             lambda client: client.listing.remove(header, by_name=by_name),
             lambda old: by_name or old.header == header,
-            may_fail=[Reason.EXISTS],
+            may_fail=[Reason.EXISTS] if by_name else [Reason.EXISTS, Reason.DIGEST],  # the name can be disputed
         )
 
     async def remove_earlier(self) -> None:
