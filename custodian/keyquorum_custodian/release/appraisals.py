@@ -98,6 +98,9 @@ class Appraisals:
             if self._collateral is not None and (bundle := self._collateral.bundle) is not None:
                 # A host could leave out the vendor's list that revokes its chip.
                 check_against(bundle, document, reference, now)
+                for each in values:
+                    # With older collateral, a host could go on using an exception that the operators have ended.
+                    check_against(bundle, document, each.value, now)
             self._tpms.remember(kept.tpm_states)
             self._unsaved[digest] = kept
             self._kept[digest] = kept

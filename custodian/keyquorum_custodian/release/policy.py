@@ -112,6 +112,7 @@ class _Upcoming(_Kept):
         self._places = places
 
     def _find(self, kind: BulletinKind[T]) -> Accepted[T] | None:
+        self._bulletins.require_unended(kind)
         upcoming, place = self._bulletins.upcoming(kind), self._places[kind.name]
         return upcoming[place] if place is not None and place < len(upcoming) else self._bulletins.find(kind)
 
@@ -144,7 +145,11 @@ class CustodianPolicy(PolicySeat):
         if not any(map(self._bulletins.upcoming, self._kinds)):
             return []
         # A policy and a list restrict only together. An undecided change of one must not part the decided pair.
-        choices = product(*map(self._places, self._kinds))
+        choices = list(product(*map(self._places, self._kinds)))
+        # An undecided list must not stand in for one that the decided policy needs, and that is missing or invalid.
+        decided = tuple((kind.name, self._bulletins.decided_place(kind)) for kind in self._kinds)
+        if decided not in choices:
+            choices.append(decided)
         return [self._next_seat(each) for each in choices if any(place is not None for _, place in each)]
 
     def _places(self, kind: BulletinKind[object]) -> list[tuple[str, int | None]]:

@@ -121,6 +121,8 @@ class _Slot:
     """Whether the last accepted document has a cluster id."""
     expected: Sequence[Accepted[object]] = ()
     """The newest valid change in the ledger, those that are kept from lost logs, and the decided one."""
+    decided: str = ""
+    """The digest of the decided one."""
     is_older: _IsOlder = lambda *_: False
     upcoming: Sequence[Accepted[object]] = ()
     """Those of them that are not accepted, nor overtaken by a later one that this custodian's admin has installed."""
@@ -191,6 +193,8 @@ class Bulletins:
         stamp = self._changed(slot, now)
         if stamp is not None and stamp[3] < _LARGE:
             at_once(self._look(slot, stamp, now, on_the_spot))
+        if slot.upcoming:
+            self.require_unended(kind)
         found = slot.accepted
         if found is None:
             if slot.fallen is not None:
@@ -221,8 +225,28 @@ class Bulletins:
 
     def upcoming(self, kind: BulletinKind[T]) -> Sequence[Accepted[T]]:
         """The ledger's newest and decided changes of ``kind``, and those kept from lost logs, unless they are accepted.
-        They may only restrict, so their dates do not matter."""
+        They restrict also outside their dates."""
         return cast("Sequence[Accepted[T]]", self._slots[kind.name].upcoming)
+
+    def decided_place(self, kind: BulletinKind[object]) -> int | None:
+        """The place of the decided change in :meth:`upcoming`. None if no decided change waits."""
+        slot = self._slots[kind.name]
+        return next((place for place, each in enumerate(slot.upcoming) if each.digest == slot.decided), None)
+
+    def require_unended(self, kind: BulletinKind[object]) -> None:
+        """Raises :class:`RefusedError` (``EXPIRED``) if a decided later version of ``kind`` waits, and has expired."""
+        slot, place = self._slots[kind.name], self.decided_place(kind)
+        if place is None:
+            return
+        decided = slot.upcoming[place]
+        # The coordinator could go on with the custodians whose review is late, after all others have stopped.
+        if decided.version > slot.version and self._clock() >= decided.expires_at:
+            raise RefusedError(
+                Reason.EXPIRED,
+                f"the ledger's {decided.kind} (version {decided.version}) expired",
+                expected=f"a time before {moment(decided.expires_at)}",
+                next_step="Ask the operators to sign a new version.",
+            )
 
     def is_own(self, kind: BulletinKind[object]) -> bool:
         """Whether the last accepted document of ``kind`` is older than the cluster's id, or was installed by hand."""
@@ -251,9 +275,9 @@ class Bulletins:
         return "" if slot is None or slot.accepted is None else slot.accepted.digest
 
     def versions(self) -> tuple[str, ...]:
-        """The digests of all accepted documents, and of those that wait. They change when any document does."""
+        """The digests of all accepted documents, waiting and decided ones. They change when any document does."""
         waiting = (" ".join(each.digest for each in slot.upcoming) for slot in self._slots.values())
-        return (*map(self.digest, self._slots), *waiting)
+        return (*map(self.digest, self._slots), *waiting, *(slot.decided for slot in self._slots.values()))
 
     # -- accepting -------------------------------------------------------------------------------------------------
 
@@ -266,6 +290,10 @@ class Bulletins:
         slot.expected, slot.is_older = changes, is_older
         slot.upcoming = [each for each in changes if each.digest != slot.digest]  # also if the next line fails
         slot.upcoming = [each for each in slot.upcoming if not self._is_overtaken(slot, each)]
+
+    def note_decided(self, kind: BulletinKind[object], digest: str) -> None:
+        """Note which change of ``kind`` is the decided one. ``digest`` is empty if there is none."""
+        self._slots[kind.name].decided = digest
 
     def _is_by_hand(self, slot: _Slot) -> bool:
         """Whether this custodian's admin has installed the accepted document, under a roster with a cluster id."""

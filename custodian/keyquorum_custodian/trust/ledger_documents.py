@@ -82,6 +82,8 @@ class LedgerDocuments:
             # An undecided lift must not end a decided restriction that this custodian cannot accept.
             found = (self._own(each, change) for change in (*changes.restricting(topic), changes.decided(topic)))
             self._expect(each, {change.digest: change for change in found if change is not None})
+            decided = self._own(each, changes.decided(Topic(each.kind.name)))
+            self._bulletins.note_decided(each.kind, decided.digest if decided else "")
         for each in self._followed:
             self._accept(each, self._own(each, changes.decided(Topic(each.kind.name))))
             with suppress(KeyquorumError, OSError):  # it is tried again, and `status` says that the change waits

@@ -8,6 +8,8 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from keyquorum.admin.operators import bulletins, revocations
 from keyquorum.admin.operators.subjects import resolve
@@ -15,21 +17,25 @@ from keyquorum.cli.operators import revoke as command
 from keyquorum.cluster.changes import Reading
 from keyquorum_core.changes.agreement import Outcome, Stated, Statements
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason
+from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.revocations import Revocation
 from keyquorum_core.subjects import MAX_FOUND
+from keyquorum_custodian.server.calls.subjects import subjects as stated_subjects
 from keyquorum_custodian.trust.review import DocumentReview
-from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
+from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse, RevocationsState
+from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.adversarial.ledger import test_documents_in_ledger as documents
 from tests.adversarial.ledger import test_hidden_changes as hidden
 from tests.adversarial.ledger.test_documents_in_ledger import DAY, Cluster
 from tests.support.ceremonies import refused
 from tests.support.policies import ALLOW_ALL
-from tests.support.scenes import changes
+from tests.support.scenes import changes, gate
 from tests.support.vendor import inventory_json, reference_json
 
 cluster, founded, scene = documents.cluster, hidden.founded, hidden.scene
@@ -72,6 +78,81 @@ def test_a_first_list_that_waits_with_its_policy_stops_only_those_whom_it_names(
     assert cluster.ask() is None
 
 
+def test_an_undecided_first_list_does_not_stand_in_for_the_one_that_a_decided_policy_lacks(cluster):
+    cluster.review.choose("review")
+    cluster.enter(reading(cluster, "sanctions"))
+    assert cluster.ask() is Reason.POLICY
+    cluster.enter(listing(cluster, "sanctions"), decided=False)
+    assert cluster.ask() is Reason.POLICY
+    cluster.decide()
+    assert cluster.ask() is None
+
+
+def test_a_first_list_and_its_policy_stop_no_one_else_while_both_are_undecided(cluster):
+    cluster.enter(listing(cluster, "sanctions", "mallory"), decided=False)
+    cluster.enter(reading(cluster, "sanctions"), decided=False)
+    assert cluster.ask() is None
+
+
+@pytest.mark.parametrize("kind", ["inventory", "sanctions-list"])
+def test_a_late_review_does_not_outlast_the_end_of_the_decided_document(cluster, kind):
+    body = inventory_json() if kind == "inventory" else {"entries": []}
+    cluster.review.choose("review")
+    cluster.enter(short := cluster.change(kind, body))
+    if kind == "sanctions-list":
+        cluster.enter(reading(cluster, "sanctions", expires_at=2**40))
+    assert cluster.ask(worker=True) is None
+    cluster.clock.now += 2 * DAY
+    changes.show(cluster.committee)
+    assert cluster.ask(worker=True) is Reason.EXPIRED
+    cluster.enter(cluster.change(kind, body, after=short), decided=False)
+    assert cluster.ask(worker=True) is Reason.EXPIRED
+    cluster.decide()
+    assert cluster.ask(worker=True) is None
+
+
+def test_changes_that_wait_never_permit_what_the_decided_ones_forbid(cluster):
+    """Each example continues the ledger of the one before. True is the stricter of a kind's two values."""
+    owner, last = cluster.committee.owner, {}
+    fingerprint, (machine,) = owner.identity.public.fingerprint, inventory_json()["machines"]
+    bodies = {
+        "policy": (peek_bulletin(cluster.policy()).body, peek_bulletin(reading(cluster, "sanctions")).body),
+        "sanctions-list": ({"entries": []}, peek_bulletin(listing(cluster, "sanctions", owner.name)).body),
+        "inventory": (inventory_json(), {"machines": [machine | {"hardware": {"sev-snp": ["02" * 64]}}]}),
+        "reference-values": (reference_json(), with_other_values("measurement")[1]),
+        "revocations": (
+            cluster.body_revoking("a" * 64, lifted=[fingerprint]),
+            cluster.body_revoking("a" * 64, fingerprint),
+        ),
+    }
+    groups = [("policy", "sanctions-list"), ("inventory", "reference-values"), ("revocations",)]
+
+    def enter(kind, strict, decided):
+        last[kind] = cluster.change(kind, bodies[kind][strict], after=last.get(kind))
+        cluster.enter(last[kind], decided=decided)
+
+    def steps_of(kinds):
+        return st.lists(st.tuples(st.sampled_from(kinds), st.booleans(), st.booleans()), min_size=5, max_size=8)
+
+    @settings(max_examples=10, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
+    @given(st.sampled_from(groups).flatmap(steps_of))
+    def check(steps):
+        cluster.review.choose("automatic")
+        for kind in bodies:
+            enter(kind, False, True)
+        assert cluster.ask(worker=True) is None
+        cluster.review.choose("review")
+        newest = decided = frozenset()
+        for kind, strict, decides in steps:
+            enter(kind, strict, decides)
+            newest = newest | {kind} if strict else newest - {kind}
+            decided = newest if decides else decided
+            if any(each - {*groups[0]} or each == {*groups[0]} for each in (newest, decided)):
+                assert cluster.ask(worker=True) is not None
+
+    check()
+
+
 def test_a_policy_that_waits_stops_the_next_step_of_a_ceremony(cluster):
     step = "rotate", "main", 1, 0, ["olga"]
     cluster.node.policy.check_ceremony(*step)
@@ -103,17 +184,21 @@ def revoke(cluster, monkeypatch):
         body["revoked"] += [Revocation(target, each, "broken into", 1).as_json() for each in subjects]
         return cluster.change("revocations", body)
 
-    def run(target, text, asked=None, listed=()):
+    def run(target, text, asked=None, listed=(), **options):
         question = Question("0" * 32, (), (), "", subject=f"{target} {text}")
         stated = Statements(committee.roster, question, changes.signed_statements(committee, question, asked), {})
         session = Mock(changes=lambda _: Mock(about_subject=AsyncMock(return_value=stated)))
         client = Mock(subjects=lambda *wanted: asyncio.run(resolve(session, *wanted)))
         monkeypatch.setattr(command.output, "client_of", lambda *_: nullcontext(client))
         wish = SimpleNamespace(target=target, subject=text, lift=False, offline=False, unknown=False)
+        vars(wish).update(options)
         subjects = command._subjects(wish, committee, peek_bulletin(list_of(target, listed)), None, None)
+        if wish.lift:
+            return subjects
         changes.enter(committee, revocation := list_of(target, subjects))
         digest = peek_bulletin(revocation).digest
         assert changes.ask(committee, changes=[digest]).confirmation(digest).outcome is Outcome.IN_FORCE
+        return subjects
 
     return run
 
@@ -159,6 +244,84 @@ def test_a_listed_id_does_not_hide_the_machine_with_that_name(cluster, revoke):
     name = inventory_json()["machines"][0]["name"]
     revoke("hardware", name, listed=[f"sev-snp-vlek:{name}"])
     assert cluster.ask(worker=True) is Reason.REVOKED
+
+
+@pytest.mark.parametrize("option", ["offline", "unknown"])
+def test_nor_if_no_custodian_is_asked(revoke, option):
+    name = inventory_json()["machines"][0]["name"]
+    refused(Reason.MALFORMED, lambda: revoke("hardware", name, listed=[f"sev-snp-vlek:{name}"], **{option: True}))
+
+
+def test_a_listed_policy_does_not_hide_one_that_begins_alike(cluster, revoke):
+    """One operator can draft two such bundles with 2**24 attempts."""
+    short = cluster.node.bulletins.digest("policy")[:12]
+    assert "several" in refused(Reason.MALFORMED, lambda: revoke("policy", short, listed=[f"{short:0<64}"])).message
+
+
+def test_a_listed_owner_does_not_hide_one_that_begins_alike_if_the_coordinator_drops_the_statements(
+    cluster, revoke, monkeypatch
+):
+    identity = cluster.committee.owner.identity.public
+    said = FindSubjectResponse(owners=[{"identity": identity.to_bytes()}])
+    monkeypatch.setattr("keyquorum.admin.operators.subjects._ask_coordinator", AsyncMock(return_value=as_claimed(said)))
+    short = identity.fingerprint[:12]
+    refused(Reason.NOT_FOUND, lambda: revoke("owner", short, asked=["ch-1"], listed=[f"{short:0<64}"]))
+
+
+@pytest.mark.parametrize("target", ["hardware", "measurement"])
+@pytest.mark.parametrize("asked", [["is-1", "no-1"], ["ch-1", "is-1"]], ids=["both late", "one late"])
+@pytest.mark.parametrize("lift", [False, True])
+def test_a_name_does_not_mean_what_it_meant_in_a_replaced_document(cluster, revoke, target, asked, lift):
+    """The chip or image in use gets another name, and a new one gets its name."""
+    kind, body, name = with_other_values(target)
+    if target == "hardware":
+        body["machines"].append(inventory_json()["machines"][0] | {"name": "older"})
+    else:
+        body["sev-snp"]["images"].append(reference_json()["sev-snp"]["images"][0] | {"name": "older"})
+    changes.enter(cluster.committee, cluster.change(kind, body, expires_at=2**40))
+    cluster.clock.now += 2 * DAY
+    changes.show(cluster.committee)
+    meant = revoke(target, name, asked=asked, lift=lift)
+    assert cluster.ask(worker=True) is None
+    assert [each[:12] for each in meant] == ["sev-snp:0202"]
+
+
+def test_many_releases_to_one_worker_do_not_hide_another_that_begins_alike(cluster):
+    committee, store, keys = cluster.committee, cluster.node.keystore, ("a" * 63 + "0", "a" * 63 + "1")
+    leaf = committee.leaf(gate.signed(committee), committee.evidence(RecipientKey.generate(), Identity.generate()))
+    query = "INSERT INTO releases (leaf_hash, leaf, owner, released_at, window, development) VALUES (?, ?, '', 1, 1, 1)"
+    made = [replace(leaf, recipient_sha256=keys[0])] * MAX_FOUND + [replace(leaf, recipient_sha256=keys[1])]
+    with store.transaction():
+        for number, each in enumerate(made):
+            store.change(query, bytes([number]), each.to_bytes())
+    assert stated_subjects(cluster.node, f"worker {'a' * 12}") == keys
+
+
+def test_an_owners_name_does_not_pass_for_a_fingerprint():
+    node = Mock(owners=Mock(all=lambda: {"a" * 64: Identity.generate().public}))
+    assert stated_subjects(node, f"owner {'a' * 64}") == ()
+
+
+# -- one document that is made from another ----------------------------------------------------------------------------
+
+
+def test_a_replaced_list_of_members_brings_no_chip_back_into_the_inventory(scene):
+    """The others give gpu-1 another chip. The board shows olga their inventory, but not their list of members."""
+    for folder in ("broken", "new"):
+        scene.join("worker", "gpu-1", folder=folder)
+    hidden.agree(scene, regions=["eu"], workers={"gpu-1": scene.request("broken").words})
+    declared = {"operators": scene.words(*hidden.OPERATORS), "owners": scene.words("alice", "mallory")}
+
+    def planned(words):
+        return {each.kind: each for each in scene.plan(regions=["eu"], workers={"gpu-1": words}, **declared)}
+
+    assert planned(None) == {}
+    made, signers = planned(scene.request("new").words), [hidden.key_of(scene, each) for each in ("per", "quinn")]
+    inventory, members = (sign_bulletin(made[kind].content, signers) for kind in ("inventory", MEMBERS))
+    scene.board.lie = lambda items: [*items, inventory]
+    assert "words" in refused(Reason.STATE, planned, None).message
+    scene.board.lie = lambda items: [*items, inventory, members]
+    assert planned(None) == {}
 
 
 # -- the list on which `revoke` builds ---------------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 from email.utils import formatdate
 from itertools import repeat
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from cryptography.x509 import ocsp
@@ -37,6 +38,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.release.protocol import WINDOW_SECONDS
+from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.server.calls import collateral as at_custodian
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_gpu_worker.coordinator import collateral as at_worker
@@ -296,6 +298,26 @@ def test_a_host_cannot_hide_a_revocation_behind_older_collateral(scene, news):
     with pytest.raises(KeyquorumError) as caught:
         check_against(scene.bundle(CUSTODIANS), old, scene.reference, int(scene.now))
     assert caught.value.reason is reason
+
+
+def test_nor_behind_an_exception_that_waiting_reference_values_have_ended(scene):
+    scene.refresh()
+    old, body = scene.endorsed(scene.bare), composite.reference_body()
+    body["tdx"] = body["tdx"] | {"tcb_exceptions": [{"status": "OutOfDate", "until": composite.NOW + DAY}]}
+    NEWS["intel level"][0](scene.services)
+    scene.refresh(force=True)
+    inventory = Inventory.read(Bulletin("demo", "inventory", 1, 0, 1, composite.inventory_body()))
+    accepted, waiting = {"reference-values": read_reference(body), "inventory": inventory}, {}
+    bulletins = Mock(
+        get=lambda kind: Mock(value=accepted[kind.name]), upcoming=lambda kind: waiting.get(kind.name, ()), digest=str
+    )
+    windows, keystore = Mock(current_nonces=lambda: {WINDOW: NONCE}), Mock(appraisal=lambda *_: None)
+    appraisals = Appraisals(bulletins, "ch-1", windows, keystore, Mock(), (), Mock(bundle=scene.bundle(CUSTODIANS)))
+    appraisals.appraise(old, b"", ["tdx"], int(scene.now))
+    waiting["reference-values"] = [Mock(value=scene.reference, digest=scene.reference.digest)]
+    with pytest.raises(KeyquorumError) as caught:
+        appraisals.appraise(old, b"", ["tdx"], int(scene.now))
+    assert caught.value.reason is Reason.TCB
 
 
 def test_a_stolen_signing_key_cannot_revoke_machines(scene):

@@ -6,6 +6,7 @@ A request from the board is used only if the file has its words, or if the opera
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -17,8 +18,9 @@ from keyquorum.admin.operators.policies import SETS, load_source
 from keyquorum.admin.operators.releases import oldest_release_after
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.attestation.development import development_reference
+from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.encoding.strict_json import Fields, loads
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import MEMBERS, ROSTER, Document
 from keyquorum_core.joining.pools import is_pool, replicas_in
 from keyquorum_core.joining.register import MAX_AHEAD, Register
@@ -224,6 +226,7 @@ def _bodies(
     # A pool is no machine, unless it has hardware: operators list the machines on which its replicas run.
     machines = [each for each in machines if each["hardware"] or each["name"] not in declared.pools]
     if machines:
+        _require_same_hardware(declared, workers, view.base(INVENTORY.name))
         yield "inventory", {"machines": machines}
     elif "worker" in declared.members and view.base("inventory"):
         raise StateError(
@@ -237,6 +240,30 @@ def _bodies(
     _require_own_drill_identity(view.register.admitted("coordinator", "owner", members=members))
     view.require_one_name_each(members)
     yield MEMBERS, members
+
+
+def _require_same_hardware(declared: Declaration, workers: Mapping[str, JoinRequest], base: Document | None) -> None:
+    """A request that only the list of members names adds no hardware to a machine of the inventory ``base``.
+
+    The coordinator could pass on a new inventory, and withhold the list of members that was signed with it.
+    """
+    listed: dict[str, list[tuple[str, str]]] = {}
+    if base is not None and isinstance(base.content, Bulletin):
+        with suppress(MalformedError):  # no custodian uses such an inventory
+            for hardware, machine in INVENTORY.read(base.content).machines.items():
+                listed.setdefault(machine.name, []).append((hardware.kind, hardware.id))
+    for name in sorted(listed.keys() & workers.keys()):
+        if declared.members["worker"][name]:
+            continue
+        what = f"the hardware of worker {name}"
+        reported = Fields(loads(workers[name].parts["hardware"], what), what)
+        kinds = set(reported.names()) - set(Fields(declared.machines[name].get("hardware", {}), what).names())
+        if any((kind, each) not in listed[name] for kind in kinds for each in reported.list(kind, max_items=64)):
+            raise StateError(
+                Reason.STATE,
+                f"the request of worker {name} has other hardware than the inventory, so its words are needed",
+                next_step="Call this member, and add its present words to cluster.yaml.",
+            )
 
 
 def _require_own_drill_identity(admitted: list[JoinRequest]) -> None:

@@ -17,7 +17,7 @@ import typer
 from keyquorum.cli.operators.inbox import inbox_of, show_changes
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.durations import duration
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 
 if TYPE_CHECKING:
     from keyquorum.admin.operators.revocations import HeldRevocations
@@ -355,19 +355,14 @@ def _subjects(
 
     text = typed(wish.target, wish.subject)
     here = known_here(found, Revocations.read(listed) if listed else NOTHING, wish.target, text)
-    if wish.offline or wish.unknown:
-        return here or require_exact(wish.target, text, f"you gave {'--offline' if wish.offline else '--unknown'}")
-    # An owner could make two identities that begin alike, and a host could report a machine's name as an id. The listed
-    # one would be revoked again, and not the other.
-    if here and (wish.lift or wish.target not in ("owner", "hardware") or text in here):
+    # Someone could make two digests that begin alike, and a host could report a machine's name as an id. The listed one
+    # would be revoked again, and not the other. So the list alone explains a short form only for a lift.
+    if here and (wish.lift or text in here or known_here(found, NOTHING, wish.target, text)):
         return here
+    if wish.offline or wish.unknown:
+        return require_exact(wish.target, text, f"you gave {'--offline' if wish.offline else '--unknown'}")
     with output.client_of(profile, passphrase_file) as client:
-        try:
-            stated = client.subjects(wish.target, text)
-        except KeyquorumError as error:
-            if not here or error.reason is not Reason.NOT_FOUND:
-                raise
-            return here
+        stated = client.subjects(wish.target, text)
     return unambiguous(wish.target, text, tuple(sorted({*here, *stated})))
 
 

@@ -8,9 +8,8 @@ from typing import Final, TypeVar
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.encoding.names import JOB_ID, MAX_INTEGER
+from keyquorum_core.encoding.names import JOB_ID, MAX_INTEGER, SHA256_HEX
 from keyquorum_core.operators.bulletin import BulletinKind
-from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.subjects import MAX_FOUND, Known, find, is_beginning
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.node import Node
@@ -30,28 +29,35 @@ def subjects(node: Node, asked: str) -> tuple[str, ...]:
 
 def _owners(node: Node, text: str) -> Iterator[Known]:
     # A name never means its heir: who revokes someone that has left must not stop the one who took over.
-    return (Known.owner(identity, name) for name, identity in node.owners.all().items())
+    for name, identity in node.owners.all().items():
+        # An owner could take the fingerprint of another identity as its name.
+        yield Known.owner(identity) if SHA256_HEX.fullmatch(name) else Known.owner(identity, name)
 
 
-def _leaves(node: Node, member: str, beginning: str) -> Iterator[Leaf]:
-    query = f"SELECT leaf FROM releases WHERE {_RECENT} AND instr(leaf, ?) LIMIT {MAX_FOUND}"  # noqa: S608
-    return (Leaf.parse(blob(leaf)) for (leaf,) in node.keystore.select(query, f'"{member}":"{beginning}'.encode()))
+def _released(node: Node, before: str, beginning: str, length: int) -> Iterator[Known]:
+    """The values of this ``length`` that follow the text ``before`` in the recent leaves, which are canonical JSON."""
+    # Each value counts once. Many releases to one worker could hide another whose digest begins alike.
+    value = "DISTINCT substr(leaf, instr(leaf, ?) + ?, ?)"
+    query = f"SELECT {value} FROM releases WHERE {_RECENT} AND instr(leaf, ?) LIMIT {MAX_FOUND}"  # noqa: S608
+    sought = (before + beginning).encode()
+    return (Known(blob(each).decode()) for (each,) in node.keystore.select(query, sought, len(before), length, sought))
 
 
 def _jobs(node: Node, text: str) -> Iterator[Known]:
     if JOB_ID.fullmatch(text):
-        yield from (Known(each.job_id) for each in _leaves(node, "job_id", text))
+        yield from _released(node, '"job_id":"', text, len(text))
 
 
 def _workers(node: Node, text: str) -> Iterator[Known]:
     if is_beginning(text):
-        leaves = _leaves(node, "recipient_sha256", text)
-        yield from (Known(each.recipient_sha256) for each in leaves if each.recipient == "worker")
+        yield from _released(node, '"recipient":"worker","recipient_sha256":"', text, 64)
     yield from (Known(each.removeprefix("worker:")) for each in _quarantined(node) if each.startswith("worker:"))
 
 
 def _versions(node: Node, kind: BulletinKind[T]) -> Iterator[T]:
-    if (accepted := node.bulletins.last(kind)) is not None:
+    # In a replaced document, a name can mean another machine or image. A lift would bring that one back.
+    is_replaced = node.bulletins.decided_place(kind) is not None
+    if not is_replaced and (accepted := node.bulletins.last(kind)) is not None:
         yield accepted
     # The coordinator could ask only custodians whose review is late, and so have a replaced chip or image revoked.
     yield from (each.value for each in node.bulletins.upcoming(kind))
