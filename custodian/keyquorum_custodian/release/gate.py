@@ -288,7 +288,8 @@ class Gate:
         revocations = self._withdrawn.current()
         revocations.require_standing("roster", self._roster_digest)
         engine, _ = self._policy.in_force()
-        revocations.require_standing("policy", engine.bundle_digest)
+        for digest in (engine.bundle_digest, *self._policy.waiting_bundles()):
+            revocations.require_standing("policy", digest)
 
     def require_delegated(self, signed: Manifest, headers: list[DataSetHeader]) -> None:
         """Raise the error that a worker would get now because of the delegation, if a delegate has signed the job."""
@@ -543,6 +544,9 @@ class Gate:
         )
         # A coordinator could withhold the successor of a policy that permits too much.
         case.revocations.require_standing("policy", case.decision.bundle_digest)
+        for digest in self._policy.waiting_bundles():
+            # It could also use the custodians that have not reviewed that policy. Their earlier one can say the same.
+            case.revocations.require_standing("policy", digest)
 
     def _approvers(self, case: _Case) -> Approvers:
         signed = case.verified.manifest

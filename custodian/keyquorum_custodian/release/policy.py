@@ -141,6 +141,10 @@ class CustodianPolicy(PolicySeat):
         """As :meth:`in_force`, and then the same for a change that waits. Each must permit a request."""
         return [self.in_force(), *(seat.in_force() for seat in self._next_seats())]
 
+    def waiting_bundles(self) -> list[str]:
+        """The digests of the bundles that decide beside the accepted one."""
+        return [each.digest for each in self._bulletins.upcoming(self._kinds[0])]
+
     def _next_seats(self) -> list[PolicySeat]:
         if not any(map(self._bulletins.upcoming, self._kinds)):
             return []

@@ -153,6 +153,18 @@ def test_changes_that_wait_never_permit_what_the_decided_ones_forbid(cluster):
     check()
 
 
+def test_a_revoked_policy_stops_a_custodian_that_has_not_reviewed_it(cluster):
+    cluster.review.choose("review")
+    cluster.enter(lax := cluster.policy())
+    body = cluster.body_revoking("a" * 64)
+    body["revoked"].append(Revocation("policy", peek_bulletin(lax).digest, "too lax", 1).as_json())
+    cluster.enter(cluster.change("revocations", body))
+    assert cluster.ask() is Reason.REVOKED
+    refused(Reason.REVOKED, cluster.node.gate.require_ready)
+    cluster.enter(cluster.policy("medical", after=lax))
+    assert cluster.ask() is None
+
+
 def test_a_policy_that_waits_stops_the_next_step_of_a_ceremony(cluster):
     step = "rotate", "main", 1, 0, ["olga"]
     cluster.node.policy.check_ceremony(*step)
