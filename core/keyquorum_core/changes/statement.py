@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
@@ -147,6 +148,11 @@ class Statement(JsonRecord, SignedRecord):
     outlook: Annotated[str, optional(text(SHA256_HEX), "")] = ""
     """If it was asked for: the digest of its verdicts on what it would release (docs/spec/outlook.md)."""
 
+    @classmethod
+    def parse(cls, data: bytes) -> Statement:
+        """Custodians that agree mostly sign the same bytes, which are then read once."""
+        return (_read_once if len(data) <= _SHORT else _read)(data)
+
     @property
     def current(self) -> bool:
         """Whether the custodian would release by this state now. A fresh signature alone is not fresh state."""
@@ -155,3 +161,11 @@ class Statement(JsonRecord, SignedRecord):
     def topic(self, tag: str) -> TopicState:
         """The state of a topic in the question."""
         return next(each for each in self.topics if each.tag == tag)
+
+
+def _read(data: bytes) -> Statement:
+    return super(Statement, Statement).parse(data)
+
+
+_SHORT: Final = 64 << 10
+_read_once = lru_cache(maxsize=4)(_read)
