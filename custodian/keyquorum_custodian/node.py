@@ -352,6 +352,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     gate = Gate(
         config.id,
         roster_expires_at=roster.expires_at,
+        roster_version=roster.version,
         owners=owners,
         delegates=Delegates(config.id, reader.changes, control, bulletins, cache(store.recipient)),
         control=control,

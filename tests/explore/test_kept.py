@@ -63,7 +63,7 @@ DEFENCES = {
         "revocations", UNDONE, Kept.keep, "listener()", "pass", "revoke alice, continue"
     ),
     "a decided document restricts beside the newest": (
-        "revocations", HIDDEN, LedgerDocuments.update, ", changes.decided(topic))", ",)",
+        "revocations", HIDDEN, LedgerDocuments.update, "(*newest, *decided)", "newest",
         "revoke bob, continue, revoke alice, lift alice",
     ),
     "statements name what is held back": ("ciphers", FALSE, Kept._in_force, "if each is not None", "if False", ONCE),

@@ -127,6 +127,16 @@ class Changes:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
         return self.at(topic.tag, self.decided_size)
 
+    def rosters_after(self, version: int) -> tuple[Roster | None, Roster | None]:
+        """The newest roster and the decided one, each only if it has a higher version."""
+        newest = self.roster
+        if newest is None or newest.version <= version:
+            return None, None
+        decided = self.decided(ROSTER)
+        if decided is None or int(decided.means) <= version:
+            return newest, None
+        return newest, newest if int(decided.means) == newest.version else peek_roster(decided.content)
+
     def at(self, tag: str, size: int) -> InForce | None:
         """The change that was in force in the first ``size`` leaves."""
         if self._watch is not None:

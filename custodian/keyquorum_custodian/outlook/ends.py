@@ -75,16 +75,14 @@ def ends(node: Node) -> list[pb.End]:
 
 
 def _ends(node: Node) -> Iterator[pb.End]:
-    for kind, accepted, _ in node.bulletins.states():
-        if accepted is not None:
-            what = f"{kind.replace('-', ' ')}, version {accepted.version}"
-            yield pb.End(
-                kind="document",
-                what=what,
-                at=accepted.expires_at,
-                then=_CONSEQUENCES.get(kind, "requests that need it are refused"),
-                remedy=_RENEW,
-            )
+    for document in node.bulletins.first_to_end():
+        yield pb.End(
+            kind="document",
+            what=f"{document.kind.replace('-', ' ')}, version {document.version}",
+            at=document.expires_at,
+            then=_CONSEQUENCES.get(document.kind, "requests that need it are refused"),
+            remedy=_RENEW,
+        )
     reference = node.bulletins.accepted(REFERENCE_VALUES)
     for what, until in () if reference is None else reference.value.grace_periods:
         then = "workers that still need it lose their leases, and get no keys"

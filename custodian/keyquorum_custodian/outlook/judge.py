@@ -76,13 +76,13 @@ class Judge:
         self._timed = any(each.changes_with_time for each, _ in self._policies)
         self._joined = frozenset(node.owners.requests())
         self._documents = {
-            kind: (accepted.expires_at, f"the {kind.replace('-', ' ')} document ends")
-            for kind, accepted, _ in node.bulletins.states()
-            if accepted is not None
+            each.kind: (each.expires_at, f"the {each.kind.replace('-', ' ')} document ends")
+            for each in node.bulletins.first_to_end()
         }
         ends = {each.label: (each.expires_at, f"{each.what} ends") for each in roster_expiries(node.roster)}
         coordinator = max((end for label, end in ends.items() if label.startswith("coordinator ")), default=_NEVER)
-        always = ("policy", REVOCATIONS.name, *(LIST_KINDS[name] for name in self._engines[0][0].lists))
+        lists = (LIST_KINDS[name] for engine, _ in self._engines for name in engine.lists)
+        always = ("policy", REVOCATIONS.name, *lists)
         self._end = min(ends["roster"], ends.get(node.config.id, _NEVER), coordinator, self._end_of(always))
 
     @cached_property

@@ -16,6 +16,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.policy.facts import NEVER_INSPECTED, WorkerFacts
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.release.appraisals import keeps_inspection
 from keyquorum_runtime.timestamps import moment
 
 __all__ = ["Candidate", "Wanted", "Workers"]
@@ -74,8 +75,8 @@ class Workers:
         # A change that waits for a review already restricts.
         self._references += [each.value for each in node.bulletins.upcoming(REFERENCE_VALUES)]
         for inventory in node.bulletins.upcoming(INVENTORY):
-            later = {hardware: _kind_of(each) for hardware, each in inventory.value.machines.items()}
-            listed = {hardware: each for hardware, each in listed.items() if later.get(hardware) == _kind_of(each)}
+            later = inventory.value.machines
+            listed = {hardware: each for hardware, each in listed.items() if _stays(each, later.get(hardware))}
         self._images = _common_images(self._references)
         self._machines: dict[tuple[Machine, str], KeyquorumError | None] = {}
         """Each kind of machine and hardware, with the reason why none of them gets keys."""
@@ -142,8 +143,10 @@ class Workers:
         raise RefusedError(Reason.MEASUREMENT, message, next_step=step)
 
 
-def _kind_of(machine: Machine) -> Machine:
-    return replace(machine, inspection=None)
+def _stays(machine: Machine, later: Machine | None) -> bool:
+    if later is None or replace(machine, inspection=later.inspection) != later:
+        return False
+    return keeps_inspection(machine.inspection, later.inspection)
 
 
 def _common_images(references: Sequence[ReferenceValues]) -> list[AcceptedImage]:

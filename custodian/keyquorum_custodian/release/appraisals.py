@@ -17,7 +17,7 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 from keyquorum_core.attestation.appraisal import Appraisal, appraise
-from keyquorum_core.attestation.inventory import INVENTORY
+from keyquorum_core.attestation.inventory import INVENTORY, Inspection
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.cache import Cache
 from keyquorum_core.collateral.objections import check_against
@@ -33,7 +33,7 @@ from keyquorum_custodian.trust.collateral import KeptCollateral
 if TYPE_CHECKING:
     from keyquorum_core.attestation.services import Service
 
-__all__ = ["CONTEXT_KINDS", "Appraisals"]
+__all__ = ["CONTEXT_KINDS", "Appraisals", "keeps_inspection"]
 
 _CAPACITY = 1024
 _STEP = 32  # appraisals to decrypt at a time, in about 2 ms
@@ -178,14 +178,8 @@ def _common(accepted: Appraisal, following: Appraisal) -> Appraisal:
     # The operators could have found that the machine is in another place, or belongs to someone else.
     if replace(accepted.machine, inspection=after) != following.machine:
         raise _not_accepted("machine")
-    if before is not None:
-        # They could have withdrawn an inspection. A later one by the same inspector takes nothing away.
-        if after is None:
-            raise _not_accepted("inspection")
-        if after.by != before.by:
-            raise _not_accepted("inspection")
-        if after.at < before.at:
-            raise _not_accepted("inspection")
+    if not keeps_inspection(before, after):
+        raise _not_accepted("inspection")
     # The image could have lost the name that a policy or a grant trusts.
     if accepted.images != following.images:
         raise _not_accepted("image")
@@ -195,6 +189,14 @@ def _common(accepted: Appraisal, following: Appraisal) -> Appraisal:
     if not accepted.roles <= following.roles:
         raise _not_accepted("roles")
     return replace(accepted, not_after=min(accepted.not_after, following.not_after))
+
+
+def keeps_inspection(before: Inspection | None, after: Inspection | None) -> bool:
+    """Whether a machine's inspection stays, or is only repeated by the same inspector."""
+    # The operators could have withdrawn it. A policy could forbid the inspector of a first one.
+    if before is None or after is None:
+        return before is after
+    return after.by == before.by and after.at >= before.at
 
 
 def _not_accepted(what: str) -> RefusedError:

@@ -172,6 +172,7 @@ class Gate:
         custodian_id: str,
         *,
         roster_expires_at: int,
+        roster_version: int,
         owners: Owners,
         delegates: Delegates,
         control: Control,
@@ -194,6 +195,7 @@ class Gate:
         self._restore_state = restore_state
         self.custodian_id = custodian_id
         self._roster_expires_at = roster_expires_at
+        self._roster_version = roster_version
         self._owners = owners
         self._delegates = delegates
         self._control = control
@@ -287,9 +289,9 @@ class Gate:
         self._check_roster(case)
         revocations = self._withdrawn.current()
         revocations.require_standing("roster", self._roster_digest)
-        engine, _ = self._policy.in_force()
-        for digest in (engine.bundle_digest, *self._policy.waiting_bundles()):
-            revocations.require_standing("policy", digest)
+        self._require_later_rosters(revocations)
+        for engine, _ in self._policy.all_in_force():
+            revocations.require_standing("policy", engine.bundle_digest)
 
     def require_delegated(self, signed: Manifest, headers: list[DataSetHeader]) -> None:
         """Raise the error that a worker would get now because of the delegation, if a delegate has signed the job."""
@@ -341,7 +343,7 @@ class Gate:
         self._restore_state.require_proved()
 
     def _check_roster(self, case: _Case) -> None:
-        """This custodian's roster has not expired since the start."""
+        """This custodian's roster has not expired since the start, nor has a later one that is decided."""
         # A coordinator could hide the next roster, and keep removed operators in power for ever.
         if case.now >= self._roster_expires_at:
             raise RefusedError(
@@ -350,6 +352,15 @@ class Gate:
                 expected=f"before {moment(self._roster_expires_at)}",
                 actual=moment(case.now),
                 next_step="The cluster's operators must sign a new roster. Then install it and restart the custodian.",
+            )
+        _, decided = self._reader.changes.rosters_after(self._roster_version)
+        # It could also go on with the custodians whose review is late, after all others have stopped.
+        if decided is not None and case.now >= decided.expires_at:
+            raise RefusedError(
+                Reason.EXPIRED,
+                f"the ledger's roster (version {decided.version}) has expired",
+                expected=f"before {moment(decided.expires_at)}",
+                next_step="The cluster's operators must sign a new roster.",
             )
 
     def _check_manifest(self, case: _Case) -> None:
@@ -414,6 +425,13 @@ class Gate:
             owner = self._control.identity(signed.owner)
         # A thief could go on using an owner's key, or a job that was signed with it.
         case.revocations.require_asker(job_id=case.verified.job_id, owner=owner.fingerprint, roster=self._roster_digest)
+        self._require_later_rosters(case.revocations)
+
+    def _require_later_rosters(self, revocations: Revocations) -> None:
+        for roster in self._reader.changes.rosters_after(self._roster_version):
+            if roster is not None:
+                # The coordinator could use the custodians that have not installed it. Theirs can name the same keys.
+                revocations.require_standing("roster", roster.digest)
 
     def _check_window(self, case: _Case) -> None:
         """The manifest is valid now, by this custodian's clock."""

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
@@ -233,14 +233,27 @@ class Bulletins:
         slot = self._slots[kind.name]
         return next((place for place, each in enumerate(slot.upcoming) if each.digest == slot.decided), None)
 
+    def _decided_successor(self, kind: BulletinKind[object]) -> Accepted[object] | None:
+        slot, place = self._slots[kind.name], self.decided_place(kind)
+        if place is None or slot.upcoming[place].version <= slot.version:
+            return None
+        return slot.upcoming[place]
+
+    def first_to_end(self) -> Iterator[Accepted[object]]:
+        """For each kind, the accepted document or its decided successor, whichever expires first."""
+        for _, slot in sorted(self._slots.items()):
+            if found := [each for each in (slot.accepted, self._decided_successor(slot.kind)) if each is not None]:
+                yield min(found, key=lambda each: each.expires_at)
+
+    def has_begun(self, document: Accepted[object]) -> bool:
+        """Whether this custodian's clock has reached the document's first moment."""
+        return document.issued_at <= self._clock()
+
     def require_unended(self, kind: BulletinKind[object]) -> None:
         """Raises :class:`RefusedError` (``EXPIRED``) if a decided later version of ``kind`` waits, and has expired."""
-        slot, place = self._slots[kind.name], self.decided_place(kind)
-        if place is None:
-            return
-        decided = slot.upcoming[place]
+        decided = self._decided_successor(kind)
         # The coordinator could go on with the custodians whose review is late, after all others have stopped.
-        if decided.version > slot.version and self._clock() >= decided.expires_at:
+        if decided is not None and self._clock() >= decided.expires_at:
             raise RefusedError(
                 Reason.EXPIRED,
                 f"the ledger's {decided.kind} (version {decided.version}) expired",
@@ -496,12 +509,12 @@ class Bulletins:
             slot = self._slots[name]
             if accepted is not None and not slot.is_change and self._is_by_hand(slot):
                 out.append(f"the installed {name} names no cluster id; make sure that it is not another cluster's")
-            if accepted is not None and now >= accepted.expires_at:
-                out.append(
-                    f"the {name} expired, so requests that need it are refused; ask the operators to sign a new version"
-                )
-            elif accepted is not None and accepted.expires_at - now < _SOON:
-                out.append(f"the {name} expires within 14 days; ask the operators to sign a new version")
+        for each in self.first_to_end():
+            step = "ask the operators to sign a new version"
+            if now >= each.expires_at:
+                out.append(f"the {each.kind} expired, so requests that need it are refused; {step}")
+            elif each.expires_at - now < _SOON:
+                out.append(f"the {each.kind} expires within 14 days; {step}")
         return out
 
     def take_events(self) -> list[tuple[str, dict[str, object]]]:

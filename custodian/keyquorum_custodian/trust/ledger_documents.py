@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum_core.changes.state import InForce
@@ -39,6 +39,8 @@ class _Followed:
     """Whether this custodian has signers of its own for the kind, so that the operators have no say."""
     expected: tuple[str, ...] = ()
     """The changes that restrict."""
+    parsed: dict[str, Accepted[object] | None] = field(default_factory=dict)
+    """The same by digest. None is one that cannot be read."""
     held: str = ""
     """The decided change that is not accepted."""
     why: str = ""
@@ -79,11 +81,11 @@ class LedgerDocuments:
         # All restrictions first, so that a failure below cannot delay one.
         for each in self._followed:
             topic = Topic(each.kind.name)
+            newest = (self._own(each, change) for change in changes.restricting(topic))
+            decided = self._back_to_usable(each, changes.decided(topic))
             # An undecided lift must not end a decided restriction that this custodian cannot accept.
-            found = (self._own(each, change) for change in (*changes.restricting(topic), changes.decided(topic)))
-            self._expect(each, {change.digest: change for change in found if change is not None})
-            decided = self._own(each, changes.decided(Topic(each.kind.name)))
-            self._bulletins.note_decided(each.kind, decided.digest if decided else "")
+            self._expect(each, {change.digest: change for change in (*newest, *decided) if change is not None})
+            self._bulletins.note_decided(each.kind, decided[-1].digest if decided else "")
         for each in self._followed:
             self._accept(each, self._own(each, changes.decided(Topic(each.kind.name))))
             with suppress(KeyquorumError, OSError):  # it is tried again, and `status` says that the change waits
@@ -112,14 +114,36 @@ class LedgerDocuments:
     def _expect(self, followed: _Followed, restricting: Mapping[str, InForce]) -> None:
         if tuple(restricting) == followed.expected or followed.foreign:
             return
-        parsed, accepted = [], self._bulletins.accepted(followed.kind)
-        for digest, change in restricting.items():
-            content, known = change.content, accepted if accepted and accepted.digest == digest else None
-            # A change that cannot be read is reported once it is decided.
-            with suppress(KeyquorumError):
-                parsed.append(known or Accepted.of(peek_bulletin(content), followed.kind))
-        self._bulletins.expect(followed.kind, parsed, self._is_older)
+        followed.parsed = {digest: self._parse(followed, change) for digest, change in restricting.items()}
+        readable = [each for each in followed.parsed.values() if each is not None]
+        self._bulletins.expect(followed.kind, readable, self._is_older)
         followed.expected = tuple(restricting)
+
+    def _parse(self, followed: _Followed, change: InForce) -> Accepted[object] | None:
+        accepted = self._bulletins.accepted(followed.kind)
+        if accepted is not None and accepted.digest == change.digest:
+            return accepted
+        if change.digest not in followed.parsed:
+            content = change.content
+            try:
+                followed.parsed[change.digest] = Accepted.of(peek_bulletin(content), followed.kind)
+            except KeyquorumError:  # it is reported once it is decided
+                followed.parsed[change.digest] = None
+        return followed.parsed[change.digest]
+
+    def _back_to_usable(self, followed: _Followed, decided: InForce | None) -> list[InForce]:
+        """The decided change and those before it, back to one that can be read and has begun.
+
+        The other custodians still use that one. The coordinator could turn to those that have skipped it.
+        """
+        found = []
+        while not followed.foreign and (decided := self._own(followed, decided)) is not None:
+            found.append(decided)
+            parsed = self._parse(followed, decided)
+            if parsed is not None and self._bulletins.has_begun(parsed):
+                break
+            decided = self._changes.at(Topic(followed.kind.name).tag, decided.index)
+        return found
 
     def _is_older(self, change: Accepted[object], bases: Sequence[str]) -> bool:
         """Whether the change is one of ``bases``, or before one in the ledger. Its own date proves nothing."""

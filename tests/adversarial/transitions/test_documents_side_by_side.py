@@ -11,6 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+import keyquorum.cli
 from keyquorum.admin.operators import bulletins, revocations
 from keyquorum.admin.operators.subjects import resolve
 from keyquorum.cli.operators import revoke as command
@@ -23,9 +24,13 @@ from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.operators.roster import operators_file, sign_roster
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.revocations import Revocation
 from keyquorum_core.subjects import MAX_FOUND
+from keyquorum_custodian.outlook.ends import ends, obstacle
+from keyquorum_custodian.outlook.judge import Judge
+from keyquorum_custodian.outlook.workers import Workers
 from keyquorum_custodian.server.calls.subjects import subjects as stated_subjects
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse, RevocationsState
@@ -33,6 +38,7 @@ from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.adversarial.ledger import test_documents_in_ledger as documents
 from tests.adversarial.ledger import test_hidden_changes as hidden
 from tests.adversarial.ledger.test_documents_in_ledger import DAY, Cluster
+from tests.support import board
 from tests.support.ceremonies import refused
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import changes, gate
@@ -172,6 +178,83 @@ def test_a_policy_that_waits_stops_the_next_step_of_a_ceremony(cluster):
     body = PolicyBundle.make("custodian", ("ch-1",), {"a.cedar": text}).body()
     cluster.enter(cluster.change("policy", body), decided=False)
     refused(Reason.POLICY, cluster.node.policy.check_ceremony, *step)
+
+
+# -- a late review permits no more than a prompt one -------------------------------------------------------------------
+
+both_admins = pytest.mark.parametrize("accept", ["automatic", "review"])
+
+
+@both_admins
+def test_a_first_inspection_is_not_hidden_from_the_policy(cluster, accept):
+    text = '@id("no") forbid (principal is Worker, action, resource) when { principal.inspected_by == "the host" };'
+    bundle = PolicyBundle.make("custodian", ("ch-1",), {"a.cedar": ALLOW_ALL + text})
+    cluster.enter(cluster.change("policy", bundle.body()))
+    assert cluster.ask(worker=True) is None
+    cluster.review.choose(accept)
+    body = inventory_json()
+    body["machines"][0]["inspection"] = {"by": "the host", "date": "2020-01-01"}
+    cluster.enter(cluster.change("inventory", body))
+    assert cluster.ask(worker=True) in (Reason.POLICY, Reason.APPROVAL)
+    assert bool(Workers(cluster.node)._machines) == (accept == "automatic")
+
+
+@both_admins
+@pytest.mark.parametrize("successor", ["unreadable", "begins later"])
+def test_a_change_that_no_one_can_accept_does_not_end_the_one_before(cluster, accept, successor):
+    cluster.review.choose(accept)
+    cluster.enter(strict := cluster.policy("internal", expires_at=2**40))
+    if successor == "unreadable":
+        cluster.enter(last := cluster.change("policy", {"custodians": ["ch-1"]}, after=strict))
+    else:
+        cluster.enter(last := cluster.policy(after=strict, issued_at=int(cluster.clock()) + 3 * DAY, expires_at=2**40))
+    cluster.clock.now += 2 * DAY
+    changes.show(cluster.committee)
+    assert cluster.ask() is Reason.POLICY
+    cluster.clock.now += 2 * DAY
+    changes.show(cluster.committee)
+    if successor == "unreadable":
+        cluster.enter(cluster.policy(after=last))
+    cluster.node.ledger_documents.update()
+    assert cluster.ask() is None
+
+
+@pytest.mark.parametrize("reason", [Reason.EXPIRED, Reason.REVOKED])
+def test_an_earlier_roster_does_not_outlast_the_decided_one(cluster, reason):
+    signers, end = [cluster.committee.operator.identity], int(cluster.clock()) + DAY
+    short = replace(successor_of(cluster.roster), expires_at=end)
+    cluster.enter(sign_roster(short, signers))
+    assert cluster.ask() is None
+    if reason is Reason.EXPIRED:
+        cluster.clock.now += 2 * DAY
+        changes.show(cluster.committee)
+    else:
+        body = cluster.body_revoking("a" * 64)
+        body["revoked"].append(Revocation("roster", short.digest, "stolen keys", 1).as_json())
+        cluster.enter(cluster.change("revocations", body))
+    assert cluster.ask() is reason
+    refused(reason, cluster.node.gate.require_ready)
+    cluster.enter(sign_roster(replace(successor_of(short), expires_at=end + 9 * DAY), signers), decided=False)
+    assert cluster.ask() is reason
+    cluster.decide()
+    assert cluster.ask() is None
+
+
+@both_admins
+def test_the_status_has_the_end_of_the_decided_document(cluster, accept):
+    cluster.review.choose(accept)
+    cluster.enter(short := listing(cluster, "sanctions"))
+    cluster.enter(reading(cluster, "sanctions", expires_at=2**40))
+    end = peek_bulletin(short).expires_at
+    assert end in [each.at for each in ends(cluster.node)]
+    assert Judge(cluster.node)._end[0] == end
+
+
+@both_admins
+def test_the_status_says_that_the_decided_policy_lacks_its_list(cluster, accept):
+    cluster.review.choose(accept)
+    cluster.enter(reading(cluster, "sanctions"))
+    assert "needs the sanctions list" in obstacle(cluster.node)
 
 
 # -- what a name means -------------------------------------------------------------------------------------------------
@@ -334,6 +417,76 @@ def test_a_replaced_list_of_members_brings_no_chip_back_into_the_inventory(scene
     assert "words" in refused(Reason.STATE, planned, None).message
     scene.board.lie = lambda items: [*items, inventory, members]
     assert planned(None) == {}
+
+
+def plan_of(scene, **declared):
+    people = {"operators": scene.words(*hidden.OPERATORS), "owners": scene.words("alice", "mallory")}
+    return {each.kind: each for each in scene.plan(**people | declared)}
+
+
+def signed_by_others(scene, document):
+    return sign_bulletin(document.content, [hidden.key_of(scene, each) for each in ("per", "quinn")])
+
+
+def test_nor_the_chip_of_a_machine_that_has_left_the_inventory(scene):
+    for name in ("gpu-1", "gpu-2"):
+        scene.join("worker", name)
+    hidden.agree(scene, regions=["eu"], workers=scene.words("gpu-1", "gpu-2"))
+    inventory = signed_by_others(scene, plan_of(scene, regions=["eu"], workers={"gpu-2": None})["inventory"])
+    scene.board.lie = lambda items: [*items, inventory]
+    both = {"gpu-1": None, "gpu-2": None}
+    assert "words" in refused(Reason.STATE, lambda: plan_of(scene, regions=["eu"], workers=both)).message
+
+
+def test_a_withheld_request_takes_no_chip_out_of_the_inventory(scene):
+    scene.join("worker", "gpu-1")
+    request, gpu = scene.request("gpu-1"), {"hardware": {"nvidia-gpu": ["1234"]}}
+    made = plan_of(scene, regions=["eu"], workers={"gpu-1": {"words": request.words, **gpu}})
+    signed = [signed_by_others(scene, each) for each in made.values()]
+    scene.board.lie = lambda items: [*(each for each in items if each != request.encode()), *signed]
+    refused(Reason.NOT_FOUND, lambda: plan_of(scene, regions=["eu"], workers={"gpu-1": gpu}))
+
+
+@pytest.mark.parametrize(("role", "name"), [("custodian", "ch-1"), ("operator", "quinn")])
+def test_a_list_of_members_exchanges_no_keys_in_the_roster(scene, role, name):
+    """per lists a request of his own under another's name. The inbox asks olga for no words, and her file has none."""
+    scene.join(role, name, folder="false")
+    view = scene.inbox("per").view()
+    last = view.base(MEMBERS).content
+    body = {**last.body, f"{role} {name}": scene.request("false").digest}
+    made = view.as_change(replace(last, version=last.version + 1, body=body))
+    scene.inbox("per").add(sign_bulletin(made, [hidden.key_of(scene, "per")]))
+    assert scene.inbox("olga").sign(made.digest).state == "complete"
+    declared = {"operators": dict.fromkeys(hidden.OPERATORS), "custodians": dict.fromkeys(("ch-1", "de-1", "is-1"))}
+    assert "roster" not in plan_of(scene, **declared)
+    declared[f"{role}s"][name] = scene.request("false").words
+    assert "roster" in plan_of(scene, **declared)
+
+
+def test_nor_does_it_bring_a_removed_custodian_back(scene):
+    """The board shows the roster without is-1, but not the list of members that was signed with it."""
+    made = plan_of(scene, custodians=scene.words("ch-1", "de-1"))["roster"]
+    roster = sign_roster(made.roster, [hidden.key_of(scene, each) for each in ("per", "quinn")])
+    scene.board.lie = lambda items: [*items, roster]
+    named = dict.fromkeys(("ch-1", "de-1", "is-1"))
+    assert "words" in refused(Reason.NOT_FOUND, lambda: plan_of(scene, custodians=named)).message
+
+
+@pytest.mark.parametrize("cluster_id", ["", "f" * 64], ids=["release 0.2", "another id"])
+@pytest.mark.parametrize("how", ["renew", "revoke"])
+def test_a_pilots_file_does_not_get_the_clusters_id_unnoticed(scene, how, cluster_id):
+    roster, out = scene.inbox("olga").view().register.roster, scene.root / "next.json"
+    made = Bulletin("demo", "revocations", 1, 1, 2, Cluster.body_revoking("a" * 64), cluster_id=cluster_id)
+    (file := scene.root / "pilot.json").write_bytes(signed_by_others(scene, Mock(content=made)))
+    if how == "revoke":
+        options = "--reason", "has left", "--offline", "--from", file, "--out", out
+        said = scene.client("olga", "revoke", "owner", "b" * 64, *options)
+    else:
+        (pins := scene.root / "pins.json").write_bytes(operators_file(roster.operator_identities(), 2))
+        options = "--operators", pins, "--cluster", "demo", "--operator-key", scene.root / "olga" / "olga.key.json"
+        said = board.command(keyquorum.cli.build(), "bulletin", "renew", file, *options, "--out", out)
+    assert out.exists() == (not cluster_id)
+    assert cluster_id or "names no cluster id" in said
 
 
 # -- the list on which `revoke` builds ---------------------------------------------------------------------------------

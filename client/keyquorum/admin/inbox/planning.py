@@ -1,6 +1,6 @@
 """Makes the documents with which a cluster will match its ``cluster.yaml``.
 
-A request from the board is used only if the file has its words, or if the operators have admitted it before.
+A request from the board is used only if the file has its words, or if it is an admitted owner's or worker's.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from keyquorum_runtime.joining.differences import names_keys_of
 
 __all__ = ["plan"]
 
+_IN_ROSTER: Final = ("custodian", "operator")
 _YEAR: Final = 365 * 86400
 _RENEW: Final = 60 * 86400
 _EARLY: Final = 300
@@ -128,13 +129,20 @@ def _serves_as(there: Document, draft: Document, now: int) -> bool:
 
 
 def _requests(declared: Declaration, view: OperatorView) -> list[JoinRequest]:
-    """The requests of the declared members, the coordinator's first. Members from before the board may have none."""
+    """The requests of the declared members, the coordinator's first. The roster's members have one only by words."""
     register, listed = view.register, view.members()
     found = [register.find(declared.coordinator, "coordinator")]
     for role, members in declared.members.items():
         found += [register.find(words, role, name) for name, words in members.items() if words]
-        found += [each for each in register.admitted(role, members=listed) if members.get(each.name) == ""]
-    known = {*map(str, found), *listed}
+        # A list of members can be older than the roster, and its cosigners type no words for these roles.
+        if role not in _IN_ROSTER:
+            found += [each for each in register.admitted(role, members=listed) if members.get(each.name) == ""]
+    for name, words in declared.members.get("worker", {}).items():
+        digest = listed.get(f"worker {name}")
+        # The board could withhold it, so that the next inventory lacks its hardware.
+        if not words and digest and digest not in register.requests:
+            raise StateError(Reason.NOT_FOUND, f"the coordinator does not show the request of worker {name}")
+    known = {*map(str, found), *(each for each in listed if each.partition(" ")[0] not in _IN_ROSTER)}
     known |= {f"worker {name}" for name, machine in declared.machines.items() if "hardware" in machine}
     if roster := register.roster:
         known |= {f"custodian {each.id}" for each in roster.custodians}
@@ -180,9 +188,6 @@ def _roster(
             custodians[each.name] = each.custodian
         if each.role == "operator" and not (each in used and each.name in operators):
             operators[each.name] = each.person[1]
-    for role, known in (("custodian", custodians), ("operator", operators)):
-        for name in declared.members[role].keys() - known.keys():
-            raise StateError(Reason.NOT_FOUND, f"the coordinator does not show the request of {role} {name}")
     custodians |= {name: custodians[name].moved(address) for name, address in declared.addresses.items()}
     kept = current if coordinator in used else None
     return Roster(
@@ -243,7 +248,7 @@ def _bodies(
 
 
 def _require_same_hardware(declared: Declaration, workers: Mapping[str, JoinRequest], base: Document | None) -> None:
-    """A request that only the list of members names adds no hardware to a machine of the inventory ``base``.
+    """A request that only the list of members names adds no hardware to the inventory ``base``.
 
     The coordinator could pass on a new inventory, and withhold the list of members that was signed with it.
     """
@@ -252,16 +257,19 @@ def _require_same_hardware(declared: Declaration, workers: Mapping[str, JoinRequ
         with suppress(MalformedError):  # no custodian uses such an inventory
             for hardware, machine in INVENTORY.read(base.content).machines.items():
                 listed.setdefault(machine.name, []).append((hardware.kind, hardware.id))
-    for name in sorted(listed.keys() & workers.keys()):
+    if not listed:
+        return
+    for name in sorted(workers):
         if declared.members["worker"][name]:
             continue
         what = f"the hardware of worker {name}"
         reported = Fields(loads(workers[name].parts["hardware"], what), what)
         kinds = set(reported.names()) - set(Fields(declared.machines[name].get("hardware", {}), what).names())
-        if any((kind, each) not in listed[name] for kind in kinds for each in reported.list(kind, max_items=64)):
+        before = listed.get(name, ())
+        if any((kind, each) not in before for kind in kinds for each in reported.list(kind, max_items=64)):
             raise StateError(
                 Reason.STATE,
-                f"the request of worker {name} has other hardware than the inventory, so its words are needed",
+                f"the request of worker {name} has hardware that the inventory lacks, so its words are needed",
                 next_step="Call this member, and add its present words to cluster.yaml.",
             )
 

@@ -24,6 +24,7 @@ __all__ = [
     "create",
     "lineage_of",
     "note_predecessor",
+    "note_unknown_origin",
     "renew",
     "show",
     "show_bulletin",
@@ -132,6 +133,8 @@ def renew(
         cluster_id=lineage_of(cluster, operator_key, roster, file).cluster_id,
     )
     write_new(out, signed, private=False)
+    if made.cluster_id and not made.replaces:
+        note_unknown_origin(file)
     show_bulletin(made, [each.name for each in signers], as_json)
 
 
@@ -221,6 +224,14 @@ def lineage_of(cluster: str, keys: list[Path], roster: Path | None, replaces: Pa
             " names an oldest release refuses it. For such a cluster, sign again with --roster roster.json."
         )
     return found or NO_LINEAGE
+
+
+def note_unknown_origin(file: Path) -> None:
+    """Warns that the content of a file without a cluster id gets this cluster's id."""
+    output.note(
+        f"warning: {file} names no cluster id, so it could be from another cluster with the same name and operators."
+        " The new version has its content. Check it with `keyquorum bulletin show`."
+    )
 
 
 def note_predecessor(made: Bulletin) -> None:

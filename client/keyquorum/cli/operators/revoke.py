@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from keyquorum.cli.operators.bulletin import note_unknown_origin
 from keyquorum.cli.operators.inbox import inbox_of, show_changes
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.durations import duration
@@ -239,6 +240,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     if wish.base is not None:
         previous = open_revocations(read_bytes(wish.base, "present document", MAX_BULLETIN_ENVELOPE), found)
         lineage = replace(lineage, given=previous)
+        if lineage.cluster_id and not previous.cluster_id:
+            note_unknown_origin(wish.base)
     present, waits = None, False
     if wish.base is None and not wish.offline:
         with output.client_of(profile, passphrase_file) as client:
