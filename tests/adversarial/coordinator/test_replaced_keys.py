@@ -70,16 +70,20 @@ def test_offers_count_only_for_the_roster_that_they_were_verified_with(scene, th
     assert "roster follow" in said
 
 
-def test_a_plan_brings_back_no_keys_from_before_the_operator_joined(scene, theft):
+@pytest.mark.parametrize("listed", ["ch-1", "new"])
+def test_a_plan_brings_back_no_keys_from_before_the_operator_joined(scene, theft, listed):
     """cluster.yaml still has the first words of ch-1. The operator's chain begins with the second roster."""
     scene.inbox("olga")._member.board.post(theft.second.envelope)
+    hidden.agree(scene, custodians=scene.words("ch-1", "de-1", "is-1") | {"ch-1": scene.request(listed).words})
     scene.inbox("olga").view()
     (theft.profile.parent / MEMORY).unlink()
     scene.join("operator", "olga", "--first")
     assert [each.version for each in scene.inbox("olga").view().register.chain] == [2]
     declared = {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory")}
+    old = scene.request("ch-1").encode()
+    scene.board.lie = lambda items: [*items, old]
     assert [each for each in scene.plan(**declared) if each.kind == "roster"] == []
-    scene.board.lie = lambda items: [each for each in items if each != theft.first.envelope]
+    scene.board.lie = lambda items: [each for each in (*items, old) if each != theft.first.envelope]
     assert "custodian ch-1" in refused(Reason.ROSTER, lambda: scene.plan(**declared)).message
 
 

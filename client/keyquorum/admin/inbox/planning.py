@@ -27,6 +27,7 @@ from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.enrolment import open_card
 from keyquorum_core.operators.roster import Operator, Roster, sign_roster
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_runtime.disk.files import read_bytes
@@ -164,13 +165,18 @@ def _used(requests: list[JoinRequest], view: OperatorView) -> list[JoinRequest]:
         return used
     present = {str(requests[0]), *(f"custodian {each.id}" for each in current.custodians)}
     present |= {f"operator {each.name}" for each in current.operators}
+    known = {"", *(each.digest for each in history)}
+    hidden_until = max((each.issued_at for each in history if each.previous not in known), default=0) + _EARLY
     for each in requests:
+        if each in used or str(each) not in present:
+            continue
+        card = open_card(each.parts["card"], cluster=each.cluster) if each.role == "custodian" else None
         # The board could hide the roster that had these keys, so that they look new.
-        if each not in used and str(each) in present and listed.get(str(each)) == each.digest:
+        if listed.get(str(each)) == each.digest or (card and card.issued_at <= hidden_until):
             raise RefusedError(
                 Reason.ROSTER,
                 f"the request of {each} has other keys than the roster, and may be from before they were replaced",
-                actual="it was admitted earlier, and the board does not show all earlier rosters",
+                actual="it is not new, and the board does not show all earlier rosters",
                 next_step="Let an operator who has all rosters run `keyquorum sign`, which puts them on the board. If "
                 "the keys are really new, sign the proposed roster, or use `keyquorum roster change`.",
             )
