@@ -6,6 +6,7 @@ When a defence is removed, the search must find a fault. ``make explore`` tries 
 from __future__ import annotations
 
 import os
+from contextlib import closing
 
 import pytest
 
@@ -15,6 +16,7 @@ from keyquorum_core.changes.owners import DataSetValue, OwnerValue, ServiceValue
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.control import Control
 from tests.explore.epochs.defences import Defence
+from tests.explore.owners import names
 from tests.explore.owners.cluster import stand_in
 from tests.explore.owners.search import KINDS, Broken, search
 
@@ -92,6 +94,40 @@ def test_no_story_breaks_a_promise(kind):
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_longer_story_breaks_a_promise(kind, first):
     search(kind, range(first, first + 100), length=30)
+
+
+@pytest.mark.parametrize(
+    ("succession", "sealer"), [("a new key", "giver"), ("another owner", "giver"), ("another owner", "bob")]
+)
+async def test_no_withheld_push_gets_the_name_after_an_heirs_next_command(succession, sealer):
+    beginning = ("succeed",), ("push", (sealer, 1), 0)
+    assert [each async for each in names.faults(succession, 2, beginning)] == []
+
+
+@pytest.mark.parametrize("heirs", [1, 2])
+async def test_an_heirs_removal_spares_what_release_0_2_has_pushed_for_another_owner(heirs):
+    story = names.Story(names.SUCCESSIONS["two heirs"])
+    story.cluster.upgraded = True
+    with closing(story.cluster.at.disk):
+        for _ in range(heirs):
+            await story.succeed()
+        assert await story.succeeds("remove", ("giver", 1), by_name=True)
+        assert story.value("bob") is None
+
+
+async def test_an_heirs_push_takes_the_name_from_what_release_0_2_has_pushed_for_the_giver():
+    story = names.Story(names.SUCCESSIONS["another owner"])
+    story.cluster.upgraded = True
+    with closing(story.cluster.at.disk):
+        await story.succeed()
+        await story.push(("bob", 1), None)
+        assert await story.meanings() == {("bob", 1)}
+
+
+@pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
+@pytest.mark.parametrize("succession", names.SUCCESSIONS)
+async def test_no_short_story_gives_a_name_a_wrong_meaning(succession):
+    assert [each async for each in names.faults(succession, 4)] == []
 
 
 @pytest.mark.parametrize("name", DEFENCES)

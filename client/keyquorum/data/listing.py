@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading
-from keyquorum.cluster.heirs import earlier_identities, is_own, leads_to, rivals
+from keyquorum.cluster.heirs import earlier_identities, is_own, leads_to, rivals, steps_from
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
@@ -175,19 +175,29 @@ class Listing:
         identities = (self._owner.owner_identity, *await self._inherited_for(report))
         for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
             with report.attempt():
-                reading = await self._changes.read([other.topic], contents=True)
-                value, newest = self._value(other, reading), reading.statements.newest(other.topic).digest
-                if value.owner == other.owner and (value.digest or self._is_own_name(other)):
+                reading = await self._changes.read([other.topic, UPGRADED], contents=True)
+                if await self._must_remove(other, reading):
                     await self._update(report, other, lambda found, _: _removed(found), what, restricts=True)
                 else:
+                    newest = reading.statements.newest(other.topic).digest
                     await report.unchanged(self._changes, other.topic, newest, what, restricts=True)
         return len(identities) > 1
 
-    def _is_own_name(self, empty: DataSetValue) -> bool:
-        """Whether to remove this name although it means nothing, because the coordinator could withhold a push.
-
-        Who acts for another owner could have a data set of release 0.2 with this name, which the ledger lacks."""
-        return empty.identity == self._owner.owner_identity and not self._session.profile.principal("owner").actor
+    async def _must_remove(self, empty: DataSetValue, reading: Reading) -> bool:
+        """A name that means nothing is removed too, because the coordinator could withhold a push."""
+        value, statements = self._value(empty, reading), reading.statements
+        if value.digest:
+            return value.owner == empty.owner
+        # A member cannot sign under an inherited identity.
+        if self._owner.delegate is not None:
+            return False
+        if statements.newest(empty.topic).digest or not statements.newest(UPGRADED).digest:
+            return True
+        # As another owner, the identity could have a data set of release 0.2 with this name, which the ledger lacks.
+        if empty.identity == self._owner.owner_identity:
+            return not self._session.profile.principal("owner").actor
+        steps = await steps_from(self._changes, empty.identity.fingerprint)
+        return bool(steps) and steps[0].owner == empty.owner
 
     async def grant(self, header: DataSetHeader, grant: Grant) -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids

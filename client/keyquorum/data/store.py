@@ -122,6 +122,8 @@ class Store:
         A header that was ``rewrapped`` may be the only one. If the ledger decides, it is stored only after a quorum has
         confirmed that its epoch is needed. Raises as :func:`notify` then."""
         await self._check_own(header)
+        # The coordinator could delay this command until the data set is removed, and pushed with its earlier epoch.
+        began = self._session.clock()
         confirmed, own = set[int](), (await self._session.unlocked("owner")).identity
         if header.signer in self._session.inherited:
             header = await asyncio.to_thread(header.signed_by, own)  # a retired identity can store nothing
@@ -141,7 +143,7 @@ class Store:
             )
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
         earlier = {each for each in before if each < epoch}
-        await track(self._session, header.key_id, _file_id(header), {epoch} - confirmed, earlier)
+        await track(self._session, header.key_id, _file_id(header), {epoch} - confirmed, earlier, as_of=began)
         return entry
 
     async def blocks(self, header: DataSetHeader) -> dict[int, bytes]:

@@ -9,12 +9,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 import keyquorum
+from keyquorum.cluster.changes import Changes
 from keyquorum.data import store
 from keyquorum.data.listing import Listing
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum_coordinator.api.changes import ChangesService
 from keyquorum_core.changes.owners import DataSetValue
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails
 from tests.adversarial.transitions.test_overlapping_commands import delay
@@ -80,6 +81,41 @@ async def test_a_push_of_an_older_header_does_not_release_the_epoch_of_a_rewrap(
         monkeypatch.setattr(store.Store, "_open", older_at_last)
         await store.Store(client._session).announce(read_sealed(path))
     assert await kept_epochs(owners) == [[1, 2]] * 3
+
+
+async def test_a_delayed_rewrap_does_not_release_the_epoch_of_a_later_push(owners, monkeypatch):
+    async def remove_and_push():
+        await client.data_remove("scans")
+        await client.data_push(path)
+
+    async with connect(owners.scene) as client:
+        await client.data_push(path := await sealed(owners, client))
+        await client.key_rotate("key-1")
+        delay(monkeypatch, store, "track", remove_and_push)
+        await client.data_rewrap("scans")
+        assert (await client.data_set("scans")).epoch == 1
+    assert await kept_epochs(owners) == [[1]] * 3
+
+
+@pytest.mark.parametrize("then", ["data push", "data push, data remove"])
+async def test_a_withheld_push_of_inherited_data_is_void_after_the_next_push(owners, monkeypatch, then):
+    def header(keys, digest):
+        about = SimpleNamespace(owner="dora", name="scans", owner_identity=keys.identity.public)
+        return SimpleNamespace(description=about, digest=digest)
+
+    await owners.transfer(dora := owners.new("dora"), owners.alice)
+    old, new = header(dora, "a" * 64), header(owners.alice, "b" * 64)
+    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
+    async with connect(owners.scene) as client:
+        listing = await Listing.of(client._session)
+        with monkeypatch.context() as patch:
+            patch.setattr(Changes, "enter", withheld := AsyncMock(side_effect=StateError(Reason.STATE, "withheld")))
+            await fails(Reason.STATE, listing.name(old))
+        await listing.name(new)
+        if "remove" in then:
+            await listing.remove(new, by_name=True)
+        await owners.enter(withheld.call_args_list[0].args[0])
+        await fails(Reason.NOT_FOUND, store.require_meant(client._session, old))
 
 
 async def names(owners, keys, owner, digest):

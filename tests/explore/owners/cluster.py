@@ -14,6 +14,7 @@ from keyquorum.data.listing import Listing
 from keyquorum.jobs.services import methods
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.topics import UPGRADED
 from keyquorum_core.changes.transfers import Acceptance, Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -62,7 +63,8 @@ def passes(check, *given) -> bool:
 
 
 class Cluster:
-    def __init__(self) -> None:
+    def __init__(self, *, upgraded: bool = True) -> None:
+        self.upgraded = upgraded
         self.at, self.now = custodian.Custodian(), NOW
         self.changes, self.contents = self.at.changes, {}
         self.files = {name: who for who, name in OWN_NAMES.items() if who != "second"}
@@ -126,13 +128,15 @@ class Cluster:
     # -- what a command sees -------------------------------------------------------------------------------------------
 
     def newest(self, topic) -> Stated:
+        if topic == UPGRADED and not self.upgraded:
+            return Stated("", "")
         found = self.changes.at(topic.tag, MAX_INTEGER)
         return Stated(found.digest, found.means) if found else Stated("", "")
 
     async def read(self, *_, **__):
         statements = Stub(newest=self.newest, decided=self.newest, problems={}, valid={}, reached=lambda _: NOW)
         statements.absence = statements.confirmation_as_newest = lambda *_, **__: _IN_FORCE
-        statements.is_left_out = lambda _: False
+        statements.latest, statements.is_left_out = self.newest, lambda _: False
         return Stub(statements=statements, content=lambda stated: self.contents[stated.digest])
 
     ask = read
