@@ -13,6 +13,7 @@ import pytest
 from keyquorum.cluster.heirs import earlier_identities
 from keyquorum.data.listing import Listing
 from keyquorum_core.changes.owners import DataSetValue, OwnerValue, ServiceValue
+from keyquorum_core.changes.transfers import walk_givers
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.control import Control
 from tests.explore.epochs.defences import Defence
@@ -72,7 +73,10 @@ DEFENCES = {
         "create rejoin create update transfer transfer",
     ),
     "an heir revokes in each chain": (
-        81, earlier_identities, "in chains", "in chains[:1]", "grant transfer transfer remove"
+        81, earlier_identities, "in chains", "in chains[:1]", "create transfer transfer revoke_name"
+    ),
+    "and removes in each": (
+        81, walk_givers, "of_any_heir=True))", "of_any_heir=True))[:1]", "grant transfer transfer remove"
     ),
     "a thief's rights stop": (2, Control.require_signature, "step.by_operators", "False", "grant transfer"),
     "a member lists no grant": (0, DataSetValue.effect, "if self.grants:", "if False:", "team grant member_signs"),

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 __all__ = [
     "earlier_by_chain",
     "earlier_identities",
+    "givers",
     "is_own",
     "leads_to",
     "order_deletion",
@@ -137,12 +138,17 @@ async def leads_to(changes: Changes, earlier: PublicIdentity, identity: PublicId
     return any(each.heir_fingerprint == identity.fingerprint for each in await steps_from(changes, earlier.fingerprint))
 
 
-async def rivals(changes: Changes, about: Description, heir: PublicIdentity) -> list[PublicIdentity]:
-    """The identities that could have the owner's name while their commands did not reach this inherited data set."""
+async def givers(changes: Changes, name: str, heir: PublicIdentity) -> list[PublicIdentity]:
+    """The identities before ``heir`` in the chains of this name, also those that had lost the name."""
     from keyquorum_core.changes.transfers import follow_stated, walk_givers
 
-    givers = await follow_stated(walk_givers(about.owner, heir.fingerprint), partial(_meaning, changes))
-    holders = heir, *await _identities(changes, givers)
+    found = await follow_stated(walk_givers(name, heir.fingerprint), partial(_meaning, changes))
+    return await _identities(changes, found)
+
+
+async def rivals(changes: Changes, about: Description, heir: PublicIdentity) -> list[PublicIdentity]:
+    """The identities that could have the owner's name while their commands did not reach this inherited data set."""
+    holders = heir, *await givers(changes, about.owner, heir)
     others = [each for each in holders if not await leads_to(changes, each, about.owner_identity)]
     names = {each.heir_fingerprint: each.heir for each in await steps_from(changes, about.owner_identity.fingerprint)}
     # Without a second chain, an heir with another name got the owner's name together with the data set.

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading
-from keyquorum.cluster.heirs import earlier_identities, is_own, leads_to, rivals, steps_from
+from keyquorum.cluster.heirs import earlier_identities, givers, is_own, leads_to, rivals, steps_from
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
@@ -172,7 +172,10 @@ class Listing:
         """After a transfer, the coordinator could send what has this name under another of the owner's identities.
 
         Returns whether the owner has others."""
-        identities = (self._owner.owner_identity, *await self._inherited_for(report))
+        identities = [self._owner.owner_identity]
+        with report.attempt():
+            # Also an earlier heir that has lost the owner's name: its value would dispute this name for good.
+            identities += await givers(self._changes, self._owner.name, self._owner.owner_identity)
         for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
             with report.attempt():
                 reading = await self._changes.read([other.topic, UPGRADED], contents=True)

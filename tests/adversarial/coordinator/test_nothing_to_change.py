@@ -258,13 +258,13 @@ def test_the_list_of_all_documents_says_how_old_a_stale_quorum_can_be(coordinato
     assert json.loads(capsys.readouterr().out)["items"][0]["as_of"] == found.as_of
 
 
-def test_an_inherited_data_set_is_part_of_what_a_removal_reports(coordinator):
+def test_an_inherited_data_set_is_part_of_what_a_removal_reports(coordinator, monkeypatch):
     """No transfer stands behind this identity, so its part is void. The error must be about that part."""
     committee, listing, earlier = coordinator.committee, coordinator.listing(), Identity.generate()
     value = DataSetValue(owner="alice", identity=earlier.public, name="cohort", digest=SECOND)
     enter(committee, owners_change(committee, earlier, value))
     coordinator.name(FIRST)
-    listing._inherited.return_value = [earlier.public]
+    monkeypatch.setattr("keyquorum.data.listing.givers", AsyncMock(return_value=[earlier.public]))
     coordinator.names.pop()
     with pytest.raises(UnavailableError, match="is not known to be in the ledger"):
         asyncio.run(listing.remove(coordinator.header(FIRST), by_name=True))
@@ -292,9 +292,9 @@ def test_an_update_warns_if_a_custodian_lacks_the_end_of_an_unlisted_version(coo
 
 
 @pytest.mark.parametrize("third", ["answers", "is away", "is ahead"])
-def test_a_removal_proves_that_another_identity_has_nothing_to_remove(coordinator, caplog, third):
+def test_a_removal_proves_that_another_identity_has_nothing_to_remove(coordinator, monkeypatch, caplog, third):
     committee, listing, earlier = coordinator.committee, coordinator.listing(), Identity.generate()
-    listing._inherited.return_value = [earlier.public]
+    monkeypatch.setattr("keyquorum.data.listing.givers", AsyncMock(return_value=[earlier.public]))
     (other, *stale), hidden = coordinator.names, DataSetValue(**coordinator.who, name="hidden", digest=SECOND)
     if third == "is ahead":
         enter(committee, owners_change(committee, committee.owner.identity, hidden), names=[other])

@@ -200,6 +200,8 @@ def test_a_push_holds_for_the_heir_of_one_who_has_lost_the_name(scene, name):
         Reason.DIGEST if name == "scans" else "ok"
     )
     assert scene.uses(adds_grant(scene, carol, carol), scene.recoverable) == "ok"
+    asyncio.run(listing_of(scene, replace(carol, name="hospital")).name(scene.recoverable))
+    assert by_name(scene, replace(carol, name="hospital"), scene.recoverable) == "ok"
 
 
 @pytest.mark.parametrize("then", ["a new custodian", "a restore"])
