@@ -159,9 +159,9 @@ cli._load_late()
 for name in cli._LATE_MODULES:
     taken = importlib.import_module(name)
     with ThreadPoolExecutor(4) as pool:
-        files = set(pool.map(lambda _: taken.__file__, range(4)))
+        files = set(pool.map(lambda _: getattr(taken, "__file__", None), range(4)))  # a built-in module has none
     real = sys.modules[name]
-    assert files == {vars(real)["__file__"]} and not hasattr(taken, "no_such_name"), name
+    assert files == {vars(real).get("__file__")} and not hasattr(taken, "no_such_name"), name
     assert all(getattr(taken, each) is getattr(real, each) for each in vars(real) if not each.startswith("__")), name
     package, _, last = name.rpartition(".")
     assert not package or getattr(sys.modules[package], last) is real, name
