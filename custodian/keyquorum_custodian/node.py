@@ -319,6 +319,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         may_cosign=restore_state.require_proved,
     )
     reader = Reader(store, witness, roster.cluster_id, clock)
+    reader.changes.installed = roster
     approvals, decisions = Approvals(store, (), clock), None
     new_log = NewLog(store, reader.changes, approvals, clock)
     if roster.cluster_id and witness.vouchers is not None:
@@ -352,7 +353,6 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     gate = Gate(
         config.id,
         roster_expires_at=roster.expires_at,
-        roster_version=roster.version,
         owners=owners,
         delegates=Delegates(config.id, reader.changes, control, bulletins, cache(store.recipient)),
         control=control,
@@ -471,7 +471,9 @@ def _vouch_for_transfers(
         found = Transfer.read(change)
         if found.by_operators:
             # The coordinator could keep the roster that replaces stolen operators' keys out of the ledger.
-            transfers.open_transfer(changes.content(change.digest), roster)
+            # Or it could enter that roster, and collect the words of the custodians that have not installed it.
+            for each in (roster, *changes.later_rosters()):
+                transfers.open_transfer(changes.content(change.digest), each)
         return found
 
     def require_standing(change: Bulletin) -> None:

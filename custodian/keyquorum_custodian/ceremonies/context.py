@@ -110,7 +110,8 @@ class CeremonySeat:
         return self.in_force(row)
 
     def in_force(self, row: CeremonyRow) -> CeremonyPlan:
-        """The plan of a ceremony. Raises ``CEREMONY`` if it is for another roster than the one in force."""
+        """The plan of a ceremony. Raises ``CEREMONY`` if it is for another roster than the one in force, and as
+        :meth:`require_newest_roster` does."""
         plan = CeremonyPlan.parse(row.plan)
         # A coordinator could finish a ceremony with custodians that have been removed.
         if plan.roster_digest != self.roster_digest:
@@ -121,7 +122,19 @@ class CeremonySeat:
                 actual=plan.roster_digest,
                 next_step="Cancel the ceremony and propose a new one.",
             )
+        self.require_newest_roster()
         return plan
+
+    def require_newest_roster(self) -> None:
+        """Raise ``ROSTER`` if the ledger has replaced the installed roster."""
+        later = self.changes.later_rosters()
+        # Removed operators could order an erasure, and a thief of replaced keys could ask for seeds.
+        if later:
+            raise RefusedError(
+                Reason.ROSTER,
+                f"the ledger has roster {later[0].version}, which this custodian does not use",
+                next_step="This custodian's admin must install that roster. Then propose a new ceremony.",
+            )
 
     async def certificate_of(self, row: EpochRow) -> EpochCertificate:
         """The verified certificate of an epoch in the keystore."""

@@ -33,7 +33,6 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.keys.epochs import hold
 from keyquorum_custodian.keystore.records import (
@@ -150,7 +149,8 @@ class Rebuilding:
         if held != certificate.digest:
             raise refused(f"{seat.me} has another certificate for this epoch", [seat.me], expected=held)
         now = seat.roster.custodian(plan.target)
-        self._require_still_member(now)
+        # The coordinator could hide the roster that replaces the target's stolen keys.
+        seat.require_current(seat.now())
         then = seat.certificates.certified(certificate, plan.target)
         expected = Kind.REPAIR if then is not None and now.has_keys_of(then) else Kind.REPLACE
         # A repair needs no threshold of operators. It must not give seeds to a custodian with new keys.
@@ -161,21 +161,6 @@ class Rebuilding:
                 " certified with",
                 expected=f"a plan to {expected} it",
                 actual=f"a plan to {plan.kind} it",
-            )
-
-    def _require_still_member(self, target: RosterCustodian) -> None:
-        """Check that the operators have not replaced the target's keys in a roster that is not installed here."""
-        seat = self._seat
-        seat.require_current(seat.now())
-        newest = seat.changes.roster
-        if newest is None or newest.version < seat.roster.version:
-            return
-        # The keys may have been replaced because they were stolen.
-        if not any(each.id == target.id and each.has_keys_of(target) for each in newest.custodians):
-            raise RefusedError(
-                Reason.ROSTER,
-                f"roster {newest.version} no longer has these keys of {target.id}",
-                next_step="This custodian's admin must install that roster.",
             )
 
     async def propose(self, row: CeremonyRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:

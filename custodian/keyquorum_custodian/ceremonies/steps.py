@@ -98,6 +98,7 @@ class Steps:
         - ``SIGNATURE…``
         - ``CEREMONY``: the plan is for another cluster, roster, quorum or certificate, or the id belongs to another
           plan
+        - ``ROSTER``: this custodian has not installed the ledger's newest roster
         - ``STALE``: the plan is too old
         - ``APPROVAL``: the plan waits for this custodian's admin, or the operator rejected it
         - ``POLICY``: this custodian's own policies do not permit the plan
@@ -158,6 +159,7 @@ class Steps:
         self, plan: CeremonyPlan, signers: Sequence[str], certificate: bytes = b"", *, known: bool = True
     ) -> None:
         """Check the plan against the current state. ``known``: this custodian has accepted the plan before."""
+        self._seat.require_newest_roster()
         self._check_date(plan, known=known)
         # The coordinator could confirm an operator's cancellation, and go on.
         require_not_cancelled(ceremony_topic(plan.ceremony_id), self._seat.changes)

@@ -74,6 +74,8 @@ class Changes:
         """The number of leaves that are read and decided."""
         self.roster: Roster | None = None
         """The newest roster in the ledger, which this custodian may not use yet."""
+        self.installed: Roster | None = None
+        """The roster that this custodian uses."""
         self.history = NO_HISTORY
         self.time = 0
         self.listeners: list[Callable[[], None]] = []
@@ -127,15 +129,29 @@ class Changes:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
         return self.at(topic.tag, self.decided_size)
 
-    def rosters_after(self, version: int) -> tuple[Roster | None, Roster | None]:
-        """The newest roster and the decided one, each only if it has a higher version."""
-        newest = self.roster
-        if newest is None or newest.version <= version:
-            return None, None
+    def later_rosters(self) -> list[Roster]:
+        """The newest roster and the decided one, if they replace the installed one. Each must allow a request.
+
+        Otherwise the coordinator could turn to the custodians whose review is late.
+        """
+        newest, installed = self.roster, self.installed
+        if newest is None or installed is None or newest.version < installed.version:
+            return []
+        # The operators could have signed two rosters of one version.
+        if newest.digest == installed.digest:
+            return []
+        decided = self.later_decided_roster()
+        return [newest] if decided is None or decided is newest else [newest, decided]
+
+    def later_decided_roster(self) -> Roster | None:
+        """The decided roster, if it has a higher version than the installed one."""
+        newest, installed = self.roster, self.installed
+        if newest is None or installed is None or newest.version <= installed.version:
+            return None
         decided = self.decided(ROSTER)
-        if decided is None or int(decided.means) <= version:
-            return newest, None
-        return newest, newest if int(decided.means) == newest.version else peek_roster(decided.content)
+        if decided is None or int(decided.means) <= installed.version:
+            return None
+        return newest if int(decided.means) == newest.version else peek_roster(decided.content)
 
     def at(self, tag: str, size: int) -> InForce | None:
         """The change that was in force in the first ``size`` leaves."""

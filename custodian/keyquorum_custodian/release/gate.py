@@ -172,7 +172,6 @@ class Gate:
         custodian_id: str,
         *,
         roster_expires_at: int,
-        roster_version: int,
         owners: Owners,
         delegates: Delegates,
         control: Control,
@@ -195,7 +194,6 @@ class Gate:
         self._restore_state = restore_state
         self.custodian_id = custodian_id
         self._roster_expires_at = roster_expires_at
-        self._roster_version = roster_version
         self._owners = owners
         self._delegates = delegates
         self._control = control
@@ -353,7 +351,7 @@ class Gate:
                 actual=moment(case.now),
                 next_step="The cluster's operators must sign a new roster. Then install it and restart the custodian.",
             )
-        _, decided = self._reader.changes.rosters_after(self._roster_version)
+        decided = self._reader.changes.later_decided_roster()
         # It could also go on with the custodians whose review is late, after all others have stopped.
         if decided is not None and case.now >= decided.expires_at:
             raise RefusedError(
@@ -428,10 +426,9 @@ class Gate:
         self._require_later_rosters(case.revocations)
 
     def _require_later_rosters(self, revocations: Revocations) -> None:
-        for roster in self._reader.changes.rosters_after(self._roster_version):
-            if roster is not None:
-                # The coordinator could use the custodians that have not installed it. Theirs can name the same keys.
-                revocations.require_standing("roster", roster.digest)
+        for roster in self._reader.changes.later_rosters():
+            # The coordinator could use the custodians that have not installed it. Theirs can name the same keys.
+            revocations.require_standing("roster", roster.digest)
 
     def _check_window(self, case: _Case) -> None:
         """The manifest is valid now, by this custodian's clock."""

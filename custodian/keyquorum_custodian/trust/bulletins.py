@@ -123,6 +123,8 @@ class _Slot:
     """The newest valid change in the ledger, those that are kept from lost logs, and the decided one."""
     decided: str = ""
     """The digest of the decided one."""
+    next_signers: Operators | None = None
+    """Who must sign under a decided roster that is not installed."""
     is_older: _IsOlder = lambda *_: False
     upcoming: Sequence[Accepted[object]] = ()
     """Those of them that are not accepted, nor overtaken by a later one that this custodian's admin has installed."""
@@ -200,6 +202,8 @@ class Bulletins:
             if slot.fallen is not None:
                 raise slot.fallen
             return None
+        if slot.next_signers is not None:
+            self._require_signed(found, slot.next_signers)
         if not found.issued_at <= now < found.expires_at:
             early = now < found.issued_at
             raise RefusedError(
@@ -210,6 +214,20 @@ class Bulletins:
                 next_step="Check the clock of this machine." if early else "Ask the operators to sign a new version.",
             )
         return cast("Accepted[T]", found)
+
+    def _require_signed(self, document: Accepted[object], by: Operators) -> None:
+        own = self._own_signers.get(document.kind)
+        identities = self._operators if own is None else own.identities
+        remaining = [name for name in document.signers if identities[name] in by.identities.values()]
+        # What removed operators have signed could stay in use at the custodians whose review is late.
+        if len(remaining) < by.threshold:
+            raise RefusedError(
+                Reason.SIGNATURE_MISSING,
+                f"too few operators of the ledger's roster have signed this custodian's {document.kind}",
+                expected=by.threshold,
+                actual=len(remaining),
+                next_step="This custodian's admin must install that roster, and its operators must sign the document.",
+            )
 
     def get(self, kind: BulletinKind[T]) -> Accepted[T]:
         """Like :meth:`find`, but raises :class:`StateError` (``NOT_FOUND``) if there never was one."""
@@ -307,6 +325,10 @@ class Bulletins:
     def note_decided(self, kind: BulletinKind[object], digest: str) -> None:
         """Note which change of ``kind`` is the decided one. ``digest`` is empty if there is none."""
         self._slots[kind.name].decided = digest
+
+    def note_signers(self, kind: BulletinKind[object], signers: Operators) -> None:
+        """Note who must sign ``kind`` under a decided roster that is not installed."""
+        self._slots[kind.name].next_signers = signers
 
     def _is_by_hand(self, slot: _Slot) -> bool:
         """Whether this custodian's admin has installed the accepted document, under a roster with a cluster id."""

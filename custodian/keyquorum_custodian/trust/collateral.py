@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from keyquorum_core.attestation.formats.collateral_files import Span
@@ -13,6 +13,7 @@ from keyquorum_core.collateral.bundle import CUSTODIANS, MAX_BUNDLE, CollateralB
 from keyquorum_core.collateral.objections import max_ages
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -36,11 +37,14 @@ class KeptCollateral:
             except KeyquorumError as error:
                 self._problem = f"the stored collateral is not used, so hosts can hide recent revocations: {error}"
 
-    def take(self, envelope: bytes, in_ledger: InForce | None = None) -> None:
+    def take(self, envelope: bytes, in_ledger: InForce | None = None, later: Iterable[Roster] = ()) -> None:
         """Verifies and stores a newer bundle, or raises the reason. ``in_ledger`` is the ledger's newest appointment.
-        It may run in another thread, one call at a time."""
+        ``later`` are its rosters that are not installed. It may run in another thread, one call at a time."""
         kept = self.bundle
         bundle = open_bundle(envelope, self._by, int(self._clock()), appointed_before=kept.appointment if kept else "")
+        for roster in later:
+            # Removed operators could appoint a signer that leaves out the vendors' revocations.
+            open_bundle(envelope, Signers.of(roster), int(self._clock()))
         # The coordinator could withhold the new signer's bundles, and bring those of the thief of the old key.
         if in_ledger is not None and _is_replaced(bundle, in_ledger):
             raise RefusedError(

@@ -15,12 +15,13 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import compact
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, BulletinKind, peek_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Accepted, Bulletins, Source, replace_file
+from keyquorum_custodian.trust.owners import Operators
 from keyquorum_custodian.trust.review import BOARD, LEDGER, DocumentReview
 from keyquorum_runtime.disk.file_stamps import settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
@@ -41,6 +42,8 @@ class _Followed:
     """The changes that restrict."""
     parsed: dict[str, Accepted[object] | None] = field(default_factory=dict)
     """The same by digest. None is one that cannot be read."""
+    rivals: tuple[str, Sequence[InForce]] = ("", ())
+    """A decided change's digest, and the earlier changes whose versions are not lower."""
     held: str = ""
     """The decided change that is not accepted."""
     why: str = ""
@@ -59,7 +62,8 @@ class LedgerDocuments:
     def __init__(
         self, config: CustodianConfig, changes: Changes, bulletins: Bulletins, own_kinds: tuple[str, ...]
     ) -> None:
-        self._id = config.id
+        self._config = config
+        self._own_kinds = own_kinds
         self._changes = changes
         self._bulletins = bulletins
         self._review = DocumentReview(config)
@@ -79,6 +83,7 @@ class LedgerDocuments:
         if not changes.cluster_id:
             return
         # All restrictions first, so that a failure below cannot delay one.
+        self._follow_roster()
         for each in self._followed:
             topic = Topic(each.kind.name)
             newest = (self._own(each, change) for change in changes.restricting(topic))
@@ -100,6 +105,17 @@ class LedgerDocuments:
         return [
             f"the ledger's {each.kind.name} is not in force here: {each.why}" for each in self._followed if each.held
         ]
+
+    def _follow_roster(self) -> None:
+        roster = self._changes.later_decided_roster()
+        if roster is None:
+            return
+        for each in self._followed:
+            if not each.foreign:
+                own_threshold = 0 if each.kind.name in self._own_kinds else self._config.bulletin_threshold
+                threshold = max(roster.operator_threshold, own_threshold)
+                signers = Operators(identities=roster.operator_identities(), threshold=threshold)
+                self._bulletins.note_signers(each.kind, signers)
 
     def _ledger_state(self) -> object:
         """Differs after a document or a roster was read, decided or kept. Most changes are about other things."""
@@ -132,18 +148,42 @@ class LedgerDocuments:
         return followed.parsed[change.digest]
 
     def _back_to_usable(self, followed: _Followed, decided: InForce | None) -> list[InForce]:
-        """The decided change and those before it, back to one that can be read and has begun.
+        """The decided change and those before it, back to one that can be read and has begun. If its version
+        does not rise, also the change that it cannot replace.
 
-        The other custodians still use that one. The coordinator could turn to those that have skipped it.
+        The other custodians still use the last one. The coordinator could turn to those that have skipped it.
         """
         found = []
         while not followed.foreign and (decided := self._own(followed, decided)) is not None:
             found.append(decided)
-            parsed = self._parse(followed, decided)
-            if parsed is not None and self._bulletins.has_begun(parsed):
-                break
+            if self._is_usable(followed, decided):
+                higher = self._not_replaced_by(followed, decided)
+                return found if higher is None else [*found, higher]
             decided = self._changes.at(Topic(followed.kind.name).tag, decided.index)
         return found
+
+    def _is_usable(self, followed: _Followed, change: InForce) -> bool:
+        parsed = self._parse(followed, change)
+        return parsed is not None and self._bulletins.has_begun(parsed)
+
+    def _not_replaced_by(self, followed: _Followed, change: InForce) -> InForce | None:
+        """The earlier change that a custodian keeps in place of this one, if it has accepted each as it came."""
+        if followed.rivals[0] != change.digest:
+            followed.rivals = change.digest, self._not_lower(followed.kind.name, change.index, int(change.means))
+        for each in followed.rivals[1]:
+            if self._own(followed, each) is each and self._is_usable(followed, each):
+                return each
+        return None
+
+    def _not_lower(self, kind: str, index: int, version: int) -> list[InForce]:
+        """The changes before this leaf with at least this version. The highest is first, and of these the earliest."""
+        topic, found = Topic(kind), list[InForce]()
+        count = sum(int(each) >= version for each in self._changes.meanings(topic, index))
+        while len(found) < count and (earlier := self._changes.at(topic.tag, index)) is not None:
+            if int(earlier.means) >= version:
+                found.append(earlier)
+            index = earlier.index
+        return sorted(found, key=lambda each: (-int(each.means), each.index))
 
     def _is_older(self, change: Accepted[object], bases: Sequence[str]) -> bool:
         """Whether the change is one of ``bases``, or before one in the ledger. Its own date proves nothing."""
@@ -151,16 +191,9 @@ class LedgerDocuments:
         if index is None:  # it is kept from a lost log
             return change.digest in bases
         known = (self._changes.index_of(each) for each in bases)
-        return any(each is not None and index <= each for each in known) and self._rises(change)
-
-    def _rises(self, change: Accepted[object]) -> bool:
-        """Whether all earlier changes of its topic have lower versions. The ledger does not require that."""
-        tag, index = Topic(change.kind).tag, self._changes.index_of(change.digest) or MAX_INTEGER
-        while (earlier := self._changes.at(tag, index)) is not None:
-            if int(earlier.means) >= change.version:
-                return False
-            index = earlier.index
-        return True
+        is_before = any(each is not None and index <= each for each in known)
+        # The ledger does not require that versions rise.
+        return is_before and not self._not_lower(change.kind, index, change.version)
 
     def _accept(self, followed: _Followed, decided: InForce | None) -> None:
         name = followed.kind.name
@@ -176,6 +209,15 @@ class LedgerDocuments:
                 followed.why = "this custodian has its own `policy_signers`"
             elif not self._review.approved(name, decided.digest):
                 followed.why = "it waits for `keyquorum-custodian review`"
+            # The coordinator could have this custodian skip the higher version, which the others keep.
+            elif (higher := self._not_replaced_by(followed, decided)) is not None:
+                raise RefusedError(
+                    Reason.ROLLBACK,
+                    "an earlier change has the same version, or a higher one",
+                    expected=f"a version above {higher.means}",
+                    actual=decided.means,
+                    next_step="Ask the operators to sign a new version.",
+                )
             else:
                 self._bulletins.accept(self._best_copy(name, decided), Source.LEDGER)
                 followed.held = ""
@@ -196,7 +238,7 @@ class LedgerDocuments:
     def _names_me(self, bundle: InForce) -> bool:
         if bundle.digest not in self._for_me:
             named = peek_bulletin(bundle.content).body.get("custodians")
-            self._for_me[bundle.digest] = isinstance(named, list) and self._id in named
+            self._for_me[bundle.digest] = isinstance(named, list) and self._config.id in named
         return self._for_me[bundle.digest]
 
     def _board_stamp(self, kind: str) -> object:

@@ -39,7 +39,14 @@ from tests.support.scenes.changes import acceptance, ask, enter, owners_change
 from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transfers import PERIOD, Scene
-from tests.support.scenes.transitions import asked, continue_log, enter_offers, vouch, withhold_decisions
+from tests.support.scenes.transitions import (
+    asked,
+    continue_log,
+    enter_offers,
+    vouch,
+    with_other_operators,
+    withhold_decisions,
+)
 from tests.support.vendor import MEASUREMENT
 
 
@@ -678,3 +685,12 @@ def test_operators_whom_the_installed_roster_has_replaced_transfer_nothing(scene
     scene.passes(PERIOD)
     assert not scene.offers()
     assert "this custodian does not agree" in scene.node.waiting.warnings()[0]
+
+
+@pytest.mark.parametrize("how", ["replaced", "too few", "enough"])
+def test_a_roster_that_is_not_installed_stops_the_transfer_of_operators_who_have_lost_the_power(scene, how):
+    scene.announce(by_operators=True)
+    scene.remove("hospital")
+    enter(scene.committee, with_other_operators(scene.committee, how))
+    scene.passes(PERIOD)
+    assert bool(scene.offers()) == (how == "enough")

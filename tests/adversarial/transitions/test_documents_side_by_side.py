@@ -219,6 +219,31 @@ def test_a_change_that_no_one_can_accept_does_not_end_the_one_before(cluster, ac
     assert cluster.ask() is None
 
 
+@pytest.mark.parametrize("custodian", ["prompt", "late", "gets all at once"])
+@pytest.mark.parametrize("versions", [[9], [5, 6]])
+def test_a_version_that_does_not_rise_does_not_end_the_one_before(cluster, custodian, versions):
+    cluster.review.choose("review" if custodian == "late" else "automatic")
+    enter = cluster.committee.ledger.enter if custodian == "gets all at once" else cluster.enter
+    enter(last := cluster.policy("internal", version=9))
+    for version in versions:
+        enter(last := cluster.policy(after=last, version=version))
+    cluster.decide()
+    assert (cluster.ask(), cluster.ask("other")) == (Reason.POLICY, None)
+    assert cluster.held_back() == {peek_bulletin(last).digest}
+    cluster.enter(cluster.policy(after=last, version=10))
+    assert cluster.ask() is None
+
+
+@pytest.mark.parametrize("earlier", ["unreadable", "for others"])
+def test_a_version_need_not_rise_above_one_that_this_custodian_cannot_use(cluster, earlier):
+    if earlier == "unreadable":
+        cluster.enter(high := cluster.change("policy", {"custodians": ["ch-1"]}, version=9))
+    else:
+        cluster.enter(high := cluster.policy("internal", custodians=("is-1",), version=9))
+    cluster.enter(cluster.policy(after=high, version=5))
+    assert (cluster.ask(), cluster.held_back()) == (None, set())
+
+
 @pytest.mark.parametrize("reason", [Reason.EXPIRED, Reason.REVOKED])
 def test_an_earlier_roster_does_not_outlast_the_decided_one(cluster, reason):
     signers, end = [cluster.committee.operator.identity], int(cluster.clock()) + DAY

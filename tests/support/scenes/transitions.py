@@ -6,11 +6,12 @@ Honest custodians cosign with their own code, so their refusals count. Corrupt o
 import dataclasses
 
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import IndependentWitness
+from keyquorum_core.operators.roster import IndependentWitness, Operator, sign_roster
 from keyquorum_custodian.ledger.witness import CosignedNote
 from tests.support.custodian import new_roster
 from tests.support.ledger import MemoryLog
@@ -43,6 +44,20 @@ def next_roster(committee, *, entered=True, late_by=0, **changes):
         committee.ledger.enter(committee.roster_envelope)
     for name in committee.ids:
         committee.open(name, shown=False)
+
+
+def successor(committee, *cosigners, **changes):
+    """The signed roster after the committee's. No custodian installs it."""
+    before = committee.roster
+    place = {"version": before.version + 1, "previous": before.digest, "first_roster": before.cluster_id}
+    return sign_roster(dataclasses.replace(before, **place, **changes), [committee.operator.identity, *cosigners])
+
+
+def with_other_operators(committee, how):
+    """A successor in which the only operator is ``replaced``, ``too few``, or ``enough`` beside a second one."""
+    new, (old,) = Identity.generate(), committee.roster.operators
+    operators = (Operator(old.name, new.public),) if how == "replaced" else (old, Operator("per", new.public))
+    return successor(committee, new, operators=operators, operator_threshold=2 if how == "too few" else 1)
 
 
 def vouch(committee, honest=None, keys=(), log=None):

@@ -33,6 +33,6 @@ class CollateralService(CollateralKeeperServicer):
         if request.envelope:
             appointments = self._changes.restricting(Topic(SIGNER.name))
             latest = max(appointments, key=lambda each: int(each.means), default=None)
-            await self._work(kept.take, request.envelope, latest)
+            await self._work(kept.take, request.envelope, latest, self._changes.later_rosters())
             logger().info("collateral accepted", digest=kept.digest.hex())
         return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=kept.warnings())

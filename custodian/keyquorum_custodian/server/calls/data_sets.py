@@ -38,7 +38,9 @@ class DataSetCalls:
         row = node.keystore.epoch(epoch.key_id, epoch.epoch)
         if row is None:
             raise UnavailableError(Reason.STORAGE, f"key {epoch.key_id} epoch {epoch.epoch} is missing in the keystore")
-        if (await self._work(peek_certificate, row.certificate)).plan.quorum != quorum:
+        certified = (await self._work(peek_certificate, row.certificate)).plan.quorum
+        # New data could be sealed to seeds that a removed custodian has.
+        if any(each.quorum_of() != certified for each in (node.roster, *node.changes.later_rosters())):
             raise RefusedError(
                 Reason.QUORUM_RULE,
                 "the key has another committee or quorum rule than the roster",
