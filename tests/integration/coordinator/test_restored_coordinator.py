@@ -18,6 +18,7 @@ from sqlalchemy import select, update
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
+from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.ledger.outbox import find_request_ids
 from keyquorum_coordinator.ledger.restoring import recovery
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
@@ -129,6 +130,11 @@ class Scene:
 
     async def release(self, running: Running) -> None:
         """A new job's owner gets shares from all custodians."""
+        # A coordinator is current before it has reached the last custodian.
+        links = running.server.fanout.links.values()
+        await eventually(
+            lambda: all(each.connected and each.circuit_state() is not CircuitState.OPEN for each in links)
+        )
         manifest = self.committee.manifest("key-1")
         envelope = sign_manifest(manifest, self.committee.owner.identity)
         alice = running.caller("owner", "alice")
