@@ -535,6 +535,7 @@ def test_a_cluster_without_a_board_gets_one_and_keeps_its_keys(founded):
         signed = scene.agree(quorum=3, custodians=custodians, owners={}, classifications=["new"])
         assert [each.kind for each in signed] == ["policy", "policy", "members"]
         assert "has joined" in scene.join("custodian", "ch-1", "--words", scene.request("olga").words)
+        scene.deliver("ch-1")  # the policy comes through the ledger
     assert policy_version(founded, "ch-1") == 2
 
 
@@ -570,7 +571,9 @@ def test_joining_continues_from_every_state_that_a_kill_can_leave(founded, role)
         if not JoiningStore(folder).begun:
             founded.join(role, "jp-1", folder=folder)
             others = founded.words("ch-1", "de-1", "is-1") if role == "custodian" else {}
-            founded.agree(regions=["eu"], **{f"{role}s": others | {"jp-1": founded.request(folder).words}})
+            words = founded.request(folder).words
+            for each in founded.apply(regions=["eu"], **{f"{role}s": others | {"jp-1": words}}):
+                founded.inbox("per").sign(each.digest, words)  # the name may go to other keys
         words = founded.request(folder).words
         assert " joined" in founded.join(role, "jp-1", "--words", founded.request("olga").words, folder=folder)
         assert founded.request(folder).words == words
