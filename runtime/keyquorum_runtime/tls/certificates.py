@@ -124,7 +124,8 @@ def issue_own(authority: TlsIdentity, *, now: int, days: int = OWN_DAYS) -> TlsI
     common = str(issuer.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
     key = ec.generate_private_key(ec.SECP256R1())
     end = min(now + days * DAY, _end(issuer))
-    builder = _builder(names, _subject(*common.split(" ", 1)), key.public_key(), now - DAY, end)
+    start = min(now, end) - DAY  # a node whose authority has expired must still start, to say so and offer a new one
+    builder = _builder(names, _subject(*common.split(" ", 1)), key.public_key(), start, end)
     return _pem(builder.issuer_name(issuer.subject).sign(private_key(authority.key), hashes.SHA256()), key)
 
 

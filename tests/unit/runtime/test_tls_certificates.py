@@ -56,6 +56,11 @@ def test_a_node_certifies_only_itself_for_90_days() -> None:
     assert dates_of(made.certificate)[1] == NOW + 190 * DAY
 
 
+def test_an_expired_authority_gives_its_node_an_expired_certificate() -> None:
+    own = self_signed("demo", "custodian", "ch-1", now=NOW, days=100)
+    assert dates_of(issue_own(own, now=NOW + 150 * DAY).certificate)[1] == NOW + 100 * DAY
+
+
 def test_no_certificate_ends_after_its_authority() -> None:
     own = self_signed("demo", "custodian", "ch-1", now=NOW, days=100)
     assert dates_of(issue_own(own, now=NOW + 50 * DAY).certificate)[1] == NOW + 100 * DAY
