@@ -66,7 +66,10 @@ def test_every_mixture_runs_jobs(tmp_path: Path, order: str) -> None:
                 mixed.run_job(old=old)
                 for file in files:
                     mixed.decrypt(file, old=old and not _is_sealed(file))
-            if {"coordinator", *CUSTODIANS} & {*mixed.outdated}:
+            if {"coordinator", *CUSTODIANS} <= {*mixed.outdated}:  # all that take part have the same release
+                with mixed.connect() as client:
+                    assert client.key_rotate(KEY).epoch == 2
+            elif {"coordinator", *CUSTODIANS} & {*mixed.outdated}:
                 _try_ceremonies(mixed)
         with mixed.connect() as client:
             assert client.key_rotate(KEY).absent == ()
