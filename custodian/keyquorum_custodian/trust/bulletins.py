@@ -323,7 +323,7 @@ class Bulletins:
         slot.upcoming = [each for each in slot.upcoming if not self._is_overtaken(slot, each)]
 
     def note_decided(self, kind: BulletinKind[object], digest: str) -> None:
-        """Note which change of ``kind`` is the decided one. ``digest`` is empty if there is none."""
+        """Note which change of ``kind`` is decided. An empty ``digest`` means that no change is."""
         self._slots[kind.name].decided = digest
 
     def note_signers(self, kind: BulletinKind[object], signers: Operators) -> None:
