@@ -196,7 +196,7 @@ class Node:
             for alarm in self.witness.open_alarms
         ]
         now, half = int(self.clock()), self.config.max_decision_age // 2
-        if self.witness.log and now - self.witness.decided_at > half:
+        if self.witness.log and now - self.witness.decided_at > half and self.changes.needed_roster() is None:
             late = sorted(name for name, until in self.witness.vouched_until.items() if now - until > half)
             since = f"for {duration(now - self.witness.decided_at)}" if self.witness.decided_at else "so far"
             out.append(
@@ -229,9 +229,15 @@ class Node:
         ]
         return out + self.bulletins.warnings() + self.ledger_documents.warnings() + self.collateral.warnings()
 
+    @property
+    def current_until(self) -> int:
+        """Releases stop after this moment, unless the decision time advances."""
+        return self.witness.decided_at + self.config.max_decision_age
+
     def ledger_warnings(self) -> list[str]:
         """Warnings about waiting changes, erasures, rosters, new ledgers and an older disk. Operators see them."""
-        found = self.waiting.warnings() + self.consents.warnings() + self.witness.warnings() + self.rosters.warnings()
+        found = self.waiting.warnings() + self.consents.warnings() + self.witness.warnings()
+        found += self.rosters.warnings(self.current_until)
         return found + (self.decisions.warnings() if self.decisions else [])
 
     def close(self) -> None:

@@ -18,7 +18,14 @@ from dataclasses import dataclass
 from keyquorum_core.crypto.signing import PublicIdentity, set_apart
 from keyquorum_core.deciding import decisions, is_deciding
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_signed_roster, peek_roster, peek_roster_payload
+from keyquorum_core.operators.roster import (
+    MAX_ROSTER,
+    Roster,
+    RosterCustodian,
+    open_signed_roster,
+    peek_roster,
+    peek_roster_payload,
+)
 
 __all__ = [
     "MAX_EARLIER",
@@ -26,6 +33,7 @@ __all__ = [
     "check_only_operators_change",
     "earlier_rosters",
     "follow",
+    "only_adds",
     "open_successor",
     "own_signatures",
     "read_successor",
@@ -105,6 +113,32 @@ def read_successor(envelope: bytes, current: Roster) -> Roster:
             next_step="Make the next roster with `keyquorum roster change` of this release.",
         )
     return claimed
+
+
+def only_adds(current: Roster, later: Roster) -> bool:
+    """Whether a custodian that goes on with ``current`` trusts nothing that ``later`` has withdrawn.
+
+    This lists what may differ, so a new member of the roster counts as a withdrawal.
+    """
+    harmless = {"version", "previous", "first_roster", "issued_at", "expires_at", "log_url"}
+    if all(each in later.operators for each in current.operators):
+        harmless.add("operators")
+    if later.operator_threshold <= current.operator_threshold:
+        harmless.add("operator_threshold")
+    if set(current.coordinator_tls) <= set(later.coordinator_tls):
+        harmless.add("coordinator_tls")
+    if len(current.custodians) == len(later.custodians) and all(
+        # Only the coordinator connects to custodians.
+        _differences(old, new) <= {"address", "tls_certificate"}
+        for old, new in zip(current.custodians, later.custodians, strict=True)
+    ):
+        harmless.add("custodians")
+    return _differences(current, later) <= harmless
+
+
+def _differences(old: Roster | RosterCustodian, new: Roster | RosterCustodian) -> set[str]:
+    names = (each.name for each in dataclasses.fields(old) if each.compare)
+    return {name for name in names if getattr(old, name) != getattr(new, name)}
 
 
 def check_only_operators_change(current: Roster, following: Roster) -> None:

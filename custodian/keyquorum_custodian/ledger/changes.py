@@ -25,6 +25,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_roster
+from keyquorum_core.operators.succession import only_adds
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_runtime.system.logs import logger
@@ -87,6 +88,7 @@ class Changes:
         """Each returns changes that this custodian wants the coordinator to enter."""
         self.kept: Callable[[str, int], list[InForce]] = _nothing_kept
         """Given a tag and a size, returns the changes from lost logs that the first leaves have not superseded."""
+        self._roster_of = lru_cache(maxsize=1)(lambda digest: peek_roster(self.content(digest)))
         self._watch: set[str] | None = None
         self._unused: Cache[str, None] = Cache(4096)
         """Tags of topics without any change. Each release asks whether its owner was transferred, and few are."""
@@ -151,7 +153,12 @@ class Changes:
         decided = self.decided(ROSTER)
         if decided is None or int(decided.means) <= installed.version:
             return None
-        return newest if int(decided.means) == newest.version else peek_roster(decided.content)
+        return newest if int(decided.means) == newest.version else self._roster_of(decided.digest)
+
+    def needed_roster(self) -> Roster | None:
+        """The decided roster, if this custodian must install it to go on serving."""
+        decided = self.later_decided_roster()
+        return None if decided is None or self.installed is None or only_adds(self.installed, decided) else decided
 
     def at(self, tag: str, size: int) -> InForce | None:
         """The change that was in force in the first ``size`` leaves."""

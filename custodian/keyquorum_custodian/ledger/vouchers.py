@@ -134,11 +134,18 @@ class Vouchers:
             for name, until in sorted(self._until.items())
             if now - until > self._max_age
         ]
+        if self._by_ledger and age > 0 and now - self._decide(now) <= self._max_age:
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                "the ledger has a roster that is not decided, or that this custodian has not installed",
+                expected=f"both within {duration(self._max_age)}",
+                next_step="Ask this custodian's admin to run `keyquorum-custodian status`, which says what is missing.",
+            )
         raise RefusedError(
             Reason.LEDGER_UNWITNESSED,
             "too few others vouched for this custodian's view of the ledger recently, so a second history is possible",
             expected=f"cosignatures of the last {duration(self._max_age)} by {self._trust.deciders()}",
-            actual=f"nothing newer from {', '.join(late)}" if late else "a roster that the ledger has not decided yet",
+            actual=f"nothing newer from {', '.join(late)}" if late else "a time in the future; check the clock",
             next_step="Start the missing custodians or witnesses again, or ask the operators to replace them in the"
             " roster. If they are running, the coordinator shows them another history, or it is too old to pass on all"
             " cosignatures.",

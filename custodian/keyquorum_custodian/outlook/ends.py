@@ -31,6 +31,8 @@ _CONSEQUENCES: Final = {
 }
 _RENEW: Final = "Operators renew it with `keyquorum cluster apply`, or with `keyquorum bulletin renew`."
 _UPGRADE: Final = "Upgrade these machines, or sign reference values with a later `until`: `keyquorum cluster apply`."
+_INSTALL: Final = "The custodian's admin accepts it with `keyquorum-custodian review`, or `approve`."
+_NEXT_ROSTER: Final = "Operators sign the next one with `keyquorum cluster apply`."
 _MAX_WAITING: Final = 64
 """Any owner can begin waiting periods. They must not push the documents out of the list."""
 _AFTER_WAITING: Final = {
@@ -75,6 +77,12 @@ def ends(node: Node) -> list[pb.End]:
 
 
 def _ends(node: Node) -> Iterator[pb.End]:
+    if (needed := node.changes.needed_roster()) is not None:
+        what, at = f"the time to install roster {needed.version}", node.current_until + 1
+        yield pb.End(kind="document", what=what, at=at, then=_NOTHING, remedy=_INSTALL)
+    if (later := node.changes.later_decided_roster()) is not None and later.expires_at < node.roster.expires_at:
+        what = f"roster, version {later.version}"
+        yield pb.End(kind="document", what=what, at=later.expires_at, then=_NOTHING, remedy=_NEXT_ROSTER)
     for document in node.bulletins.first_to_end():
         yield pb.End(
             kind="document",

@@ -1,7 +1,8 @@
 """Which leaves are decided, and until when others have vouched, across rosters (docs/spec/ledger.md, "New rosters").
 
 Deciding sets overlap within one roster, but not across two. So the voters of each roster decide the leaves up to the
-next roster's, and that leaf too. While a roster's leaf is not decided, the decision time stands still.
+next roster's, and that leaf too. While a roster's leaf is not decided, the decision time stands still. So it
+does while the decided roster withdraws something from the installed one.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.changes.voters import Voters
 from keyquorum_core.operators.roster import Roster, peek_roster
+from keyquorum_core.operators.succession import only_adds
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
@@ -108,9 +110,16 @@ class Decisions:
         counted, self._waits = self._counted(voters), ""
         self._requests.withdraw()
         # An unread leaf could be a roster.
-        if read >= accepted:
+        if read >= accepted and not self._is_replaced_by(voters.roster):
             self._vouchers.advance(voters.reached({**self._vouchers.until, self._me: now}, counted))
         return max(size, in_force.index + 1, min(read, voters.reached(sizes, counted)))
+
+    def _is_replaced_by(self, decided: Roster) -> bool:
+        """Whether the installed roster trusts something that this one has withdrawn."""
+        # The coordinator could turn to the custodians whose admins are late, for as long as their roster is valid.
+        if decided.version > self._roster.version and not only_adds(self._roster, decided):  # noqa: SIM103  # check
+            return True
+        return False
 
     def _is_over(self, voters: Voters) -> bool:
         """Whether this custodian decides nothing after the leaf of their roster, not even a further roster."""

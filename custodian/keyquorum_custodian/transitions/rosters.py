@@ -23,6 +23,7 @@ from keyquorum_core.operators.roster import (
     peek_roster,
 )
 from keyquorum_core.operators.succession import open_successor, own_signatures
+from keyquorum_core.times import moment
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
@@ -91,15 +92,20 @@ class Rosters:
         found = self._changes.roster
         return found if found is not None and found.version > self._roster.version else None
 
-    def warnings(self) -> list[str]:
+    def warnings(self, current_until: int) -> list[str]:
         if (newer := self._newer) is None:
             return []
         if self._refused:
             return [f"the ledger has roster {newer.version}, which cannot be installed: {self._refused}"]
         how = f"approve request {self._requests.open}" if self._requests.open else "install it"
+        if self._changes.needed_roster() is None:
+            then = "can stop unless"
+        elif self._clock() <= current_until:
+            then = f"stop after {moment(current_until)} unless"
+        else:
+            then = "have stopped until"
         return [
-            f"the ledger has roster {newer.version}. Releases can stop unless you {how}; see"
-            " docs/guides/operator/rosters.md"
+            f"the ledger has roster {newer.version}. Releases {then} you {how}; see docs/guides/operator/rosters.md"
         ]
 
     def follow(self) -> bool:

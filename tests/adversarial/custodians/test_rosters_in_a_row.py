@@ -293,7 +293,7 @@ def test_no_roster_is_installed_with_fewer_operators_than_the_custodian_requires
     node = three.open("ch-1")
     assert not node.rosters.follow()
     assert not asked(node, "roster")
-    assert "bulletin_threshold" in node.rosters.warnings()[0]
+    assert "bulletin_threshold" in node.rosters.warnings(node.current_until)[0]
     refused(Reason.ROSTER, read_next, three.directory("ch-1"), fewer)
 
 
@@ -305,7 +305,7 @@ def test_no_roster_is_installed_with_fewer_signatures_than_the_admin_has_pinned(
     node.rosters.follow()
     approve(node, "roster")
     assert not node.rosters.follow()
-    assert "cannot be installed" in node.rosters.warnings()[0]
+    assert "cannot be installed" in node.rosters.warnings(node.current_until)[0]
     three.close()
     assert three.open("ch-1").roster == roster
 

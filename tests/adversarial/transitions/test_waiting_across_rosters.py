@@ -12,8 +12,10 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster import peek_roster, sign_roster
+from keyquorum_core.times import moment
 from keyquorum_custodian.offload import on_the_spot
+from keyquorum_custodian.outlook.ends import ends
 from keyquorum_custodian.server.calls.collateral import CollateralService
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.trust.roster_files import install, read_next
@@ -28,6 +30,7 @@ from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import (
     DAY,
     add_witness,
+    approve,
     enter_offers,
     knowing_decided,
     next_roster,
@@ -78,10 +81,10 @@ def test_a_custodian_whose_older_word_enters_last_offers_a_new_one(tmp_path):
 lost_power = pytest.mark.parametrize("how", ["replaced", "too few"])
 
 
-def decide(committee, roster, days=2):
+def decide(committee, roster):
     enter(committee, roster)
     assert knowing_decided(committee, roster) == set(committee.ids)
-    committee.clock.now += days * DAY
+    committee.clock.now += DAY // 2
     enter(committee)
 
 
@@ -99,7 +102,7 @@ def test_an_operator_who_has_lost_the_power_gets_no_consent_to_an_erasure(commit
 
 def test_a_roster_in_the_ledger_stops_running_ceremonies(committee):
     make, repair = Make.rotate(committee, "key-1").deliver(), Rebuild(committee, "key-1", 1, "no-1")
-    decide(committee, successor(committee), days=0)
+    enter(committee, successor(committee))
     for step in (make.propose_one, make.share_one, make.confirm_one, repair.propose_one):
         refused(Reason.ROSTER, step, "ch-1")
     make.cancel()
@@ -117,7 +120,7 @@ def test_documents_need_the_operators_of_the_decided_roster(cluster, how, admin)
     if admin == "prompt":
         install(read_next(cluster.committee.directory("ch-1"), roster))
     cluster.restart()
-    cluster.clock.now += 2 * DAY
+    cluster.clock.now += DAY // 2
     cluster.decide()
     assert cluster.ask() in ((None,) if how == "enough" else (Reason.SIGNATURE, Reason.SIGNATURE_MISSING))
 
@@ -146,7 +149,7 @@ def test_no_key_of_a_removed_custodian_is_endorsed(five):
     calls._node, calls._work = five.nodes["ch-1"], on_the_spot
     asyncio.run(calls.Endorse(request, None))
     decide(five, successor(five, custodians=five.roster.custodians[:4], quorum={"at_least": 2}))
-    assert serving(five) == set(five.ids[:4])
+    assert "ch-1" in serving(five)
     refused(Reason.QUORUM_RULE, asyncio.run, calls.Endorse(request, None))
 
 
@@ -158,5 +161,92 @@ def test_a_removed_witness_keeps_no_custodian_going(five):
     five.clock.now += 2 * DAY
     vouch(five, five.ids[:3], keys=["w1"])
     assert not serving(five)
+    five.ledger.fill(1)
+    vouch(five, five.ids[:3], keys=["w1"])
+    assert five.nodes["ch-1"].changes.decided_size < five.ledger.size
+    vouch(five)
+    assert five.nodes["ch-1"].changes.decided_size == five.ledger.size
+
+
+def with_last_custodian(committee, **changes):
+    *others, last = committee.roster.custodians
+    return successor(committee, custodians=(*others, replace(last, **changes)))
+
+
+def another_certificate(committee):
+    return committee.roster.custodians[0].tls_certificate
+
+
+WITHDRAWING = {
+    "operator": lambda five: with_other_operators(five, "replaced"),
+    "threshold": lambda five: with_other_operators(five, "too few"),
+    "coordinator": lambda five: successor(five, coordinator_tls=(another_certificate(five),)),
+    "rule": lambda five: successor(five, quorum={"at_least": 2}),
+    "committee": lambda five: successor(five, committee="other"),
+    "custodian": lambda five: successor(five, custodians=five.roster.custodians[:4], quorum={"at_least": 2}),
+    "identity": lambda five: with_last_custodian(five, identity=Identity.generate().public),
+    "jurisdiction": lambda five: with_last_custodian(five, jurisdiction="SE"),
+}
+ADDING = {
+    "dates": lambda five: successor(five, expires_at=five.roster.expires_at + DAY),
+    "operator": lambda five: with_other_operators(five, "enough"),
+    "coordinator": lambda five: successor(
+        five, coordinator_tls=(*five.roster.coordinator_tls, another_certificate(five))
+    ),
+    "address": lambda five: with_last_custodian(five, address="moved.example:1"),
+    "certificate": lambda five: with_last_custodian(five, tls_certificate=another_certificate(five)),
+}
+
+
+@pytest.mark.parametrize("what", WITHDRAWING)
+def test_a_roster_that_withdraws_something_stops_a_late_custodian_after_a_day(five, what):
+    vouch(five)
+    end = five.clock.now + DAY
+    decide(five, WITHDRAWING[what](five))
+    assert [each.at for each in ends(five.nodes["ch-1"]) if "install roster" in each.what] == [end + 1]
+    assert any(f"stop after {moment(end)}" in each for each in five.nodes["ch-1"].warnings())
+    five.clock.now = end
     vouch(five)
     assert serving(five) == set(five.ids)
+    five.clock.now += 1
+    five.close()
+    five.open_all()
+    assert not vouch(five)
+    assert not serving(five)
+    with pytest.raises(RefusedError, match="has not installed"):
+        five.nodes["ch-1"].reader.require_current(five.clock.now)
+    assert any("have stopped" in each for each in five.nodes["ch-1"].warnings())
+    assert not five.nodes["ch-1"].rosters.follow()
+    approve(five.nodes["ch-1"], "roster")
+    assert five.nodes["ch-1"].rosters.follow()
+    five.close()
+    five.open_all()
+    vouch(five)
+    assert serving(five) == {"ch-1"}
+
+
+@pytest.mark.parametrize("what", ADDING)
+def test_a_roster_that_only_adds_stops_no_late_custodian(five, what):
+    decide(five, ADDING[what](five))
+    five.clock.now += 2 * DAY
+    vouch(five)
+    assert serving(five) == set(five.ids)
+    assert not [each for each in ends(five.nodes["ch-1"]) if "roster" in each.what]
+
+
+def test_late_custodians_serve_again_once_the_withdrawal_is_undone_and_decided(five):
+    decide(five, mistake := WITHDRAWING["rule"](five))
+    five.clock.now += 2 * DAY
+    before = peek_roster(mistake)
+    undone = replace(before, version=before.version + 1, previous=before.digest, quorum=five.roster.quorum)
+    five.ledger.enter(sign_roster(undone, [five.operator.identity]))
+    vouch(five, five.ids[:2])
+    assert not serving(five)
+    vouch(five)
+    assert serving(five) == set(five.ids)
+
+
+def test_the_calendar_has_the_earlier_end_of_a_waiting_roster(five):
+    end = five.clock.now + 3 * DAY
+    decide(five, successor(five, expires_at=end))
+    assert [each.at for each in ends(five.nodes["ch-1"]) if "roster" in each.what] == [end]

@@ -46,7 +46,7 @@ def next_roster(committee, *, entered=True, late_by=0, **changes):
         committee.open(name, shown=False)
 
 
-def successor(committee, *cosigners, **changes):
+def successor(committee, /, *cosigners, **changes):
     """The signed roster after the committee's. No custodian installs it."""
     before = committee.roster
     place = {"version": before.version + 1, "previous": before.digest, "first_roster": before.cluster_id}
