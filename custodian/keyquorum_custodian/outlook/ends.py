@@ -14,7 +14,7 @@ from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_custodian.node import Node
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["ends", "obstacle", "obstacle_for_workers"]
+__all__ = ["ends", "obstacle", "obstacle_for_workers", "waiting_roster_ends"]
 
 MAX_ENDS: Final = 256
 _NOTHING: Final = "nothing is released"
@@ -54,6 +54,8 @@ def obstacle(node: Node) -> str:
     problem = node.keystore.problem
     if problem is not None:
         return _words(problem)
+    if (needed := node.changes.needed_roster()) is not None and int(node.clock()) > node.current_until:
+        return f"its admin has not accepted roster {needed.version} in time"
     try:
         node.gate.require_ready()
     except KeyquorumError as error:
@@ -76,13 +78,18 @@ def ends(node: Node) -> list[pb.End]:
     return sorted(_ends(node), key=lambda each: each.at)[:MAX_ENDS]
 
 
-def _ends(node: Node) -> Iterator[pb.End]:
+def waiting_roster_ends(node: Node) -> Iterator[pb.End]:
+    """When a decided roster that is not installed stops all releases."""
     if (needed := node.changes.needed_roster()) is not None:
         what, at = f"the time to install roster {needed.version}", node.current_until + 1
         yield pb.End(kind="document", what=what, at=at, then=_NOTHING, remedy=_INSTALL)
     if (later := node.changes.later_decided_roster()) is not None and later.expires_at < node.roster.expires_at:
         what = f"roster, version {later.version}"
         yield pb.End(kind="document", what=what, at=later.expires_at, then=_NOTHING, remedy=_NEXT_ROSTER)
+
+
+def _ends(node: Node) -> Iterator[pb.End]:
+    yield from waiting_roster_ends(node)
     for document in node.bulletins.first_to_end():
         yield pb.End(
             kind="document",

@@ -24,6 +24,7 @@ from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.outlook.ends import waiting_roster_ends
 from keyquorum_custodian.outlook.stored import Stored, StoredService
 from keyquorum_custodian.outlook.workers import Candidate, Wanted, Workers
 from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
@@ -83,7 +84,8 @@ class Judge:
         coordinator = max((end for label, end in ends.items() if label.startswith("coordinator ")), default=_NEVER)
         lists = (LIST_KINDS[name] for engine, _ in self._engines for name in engine.lists)
         always = ("policy", REVOCATIONS.name, *lists)
-        self._end = min(ends["roster"], ends.get(node.config.id, _NEVER), coordinator, self._end_of(always))
+        waiting = ((each.at, f"{each.what} ends") for each in waiting_roster_ends(node))
+        self._end = min(ends["roster"], ends.get(node.config.id, _NEVER), coordinator, self._end_of(always), *waiting)
 
     @cached_property
     def _workers(self) -> Workers:

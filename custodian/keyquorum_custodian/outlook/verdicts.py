@@ -16,7 +16,7 @@ from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.outlook.ends import ends
+from keyquorum_custodian.outlook.ends import ends, waiting_roster_ends
 from keyquorum_custodian.outlook.judge import Judge, Verdict, refused
 from keyquorum_custodian.outlook.stored import Stored
 from keyquorum_protos.v1 import outlook_pb2 as pb
@@ -185,6 +185,7 @@ class Verdicts:
         return (
             tuple(problems),
             node.bulletins.versions(),
+            tuple((each.what, each.at) for each in waiting_roster_ends(node)),
             tuple(owners),
             node.quarantine.subjects,
             node.gate.revoked_grants.count(),

@@ -15,7 +15,8 @@ from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_core.times import moment
 from keyquorum_custodian.offload import on_the_spot
-from keyquorum_custodian.outlook.ends import ends
+from keyquorum_custodian.outlook.ends import ends, obstacle
+from keyquorum_custodian.outlook.judge import Judge
 from keyquorum_custodian.server.calls.collateral import CollateralService
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.trust.roster_files import install, read_next
@@ -215,6 +216,7 @@ def test_a_roster_that_withdraws_something_stops_a_late_custodian_after_a_day(fi
     assert not serving(five)
     with pytest.raises(RefusedError, match="has not installed"):
         five.nodes["ch-1"].reader.require_current(five.clock.now)
+    assert "has not accepted roster" in obstacle(five.nodes["ch-1"])
     assert any("have stopped" in each for each in five.nodes["ch-1"].warnings())
     assert not five.nodes["ch-1"].rosters.follow()
     approve(five.nodes["ch-1"], "roster")
@@ -250,3 +252,4 @@ def test_the_calendar_has_the_earlier_end_of_a_waiting_roster(five):
     end = five.clock.now + 3 * DAY
     decide(five, successor(five, expires_at=end))
     assert [each.at for each in ends(five.nodes["ch-1"]) if "roster" in each.what] == [end]
+    assert Judge(five.nodes["ch-1"]).any_key().until == end
