@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from tests.explore.rosters.adapter import Memory, Rules, checks
+from tests.explore.rosters.adapter import Memory, Rules, Shown, checks, leaf_of
 from tests.explore.rosters.chains import Link, first_roster
 from tests.explore.rosters.forks import Attack, Harm, attacks
 from tests.explore.rosters.recovery import has_missed_its_voters, stuck, with_newest
@@ -43,6 +43,7 @@ TELLING = [
 
 OTHER_CHECKS = {
     "new_log.accepted": "a test below; the search lets admins approve every continuation",
+    "only_adds": "a test below; a late custodian has the same history as the others, but a replaced roster",
     "_present.introduce": "a reset disk keeps its keys: ASK_CUSTODIANS and ASK_WITNESSES in test_ledger_model.py",
     "not served_before": "a newcomer with an old roster would skip the check above: test_roster_decisions.py",
     "_present.trust.decides": "a roster that only its predecessor's voters have cosigned would count as decided",
@@ -105,6 +106,23 @@ def test_every_custodian_serves_again_whatever_it_remembers(rules, first):
         assert not [str(each) for each in stuck(rules, last, "continue")]
         if last.by_ledger:
             assert not [str(each) for each in stuck(rules, last) if not has_missed_its_voters(each)]
+
+
+def serving_late(rules, first):
+    """The chains at whose end a custodian with the first roster serves, although custodians or their keys differ."""
+    for last in first.chains(2):
+        if last.log == first.log and last.roster.custodians != first.roster.custodians:
+            sizes = tuple((each, leaf_of(last) + 2) for each in last.everyone)
+            shown = Shown(last, sizes, fresh=-1, stopped=-1)
+            if any(rules.run(me, Memory(first, decided=2), shown).serves for me in first.custodians):
+                yield last.title
+
+
+@pytest.mark.parametrize("first", [THREE, WITNESSED, FIVE], ids=lambda first: first.title)
+def test_no_custodian_goes_on_serving_under_a_replaced_committee(rules, first):
+    (check,) = (each for each in checks() if "only_adds" in each)
+    assert not list(serving_late(rules, first))
+    assert any(serving_late(Rules(without=check), first))
 
 
 def test_a_custodian_that_has_missed_all_voters_of_a_roster_needs_a_further_one(rules):
