@@ -21,7 +21,8 @@ class Circuit:
     """The circuit breaker of one custodian.
 
     ``threshold`` failures in a row open it for ``first_rest`` seconds. This time doubles with each failed trial, up to
-    ``longest_rest``. When it is over, or after :meth:`recovered`, the circuit is half-open: one request may try."""
+    ``longest_rest``. When it is over, or after :meth:`recovered`, the circuit is half-open: one request may try.
+    After :meth:`returned`, all may."""
 
     def __init__(self, *, threshold: int = 3, first_rest: float = 1.0, longest_rest: float = 30.0) -> None:
         self._threshold = threshold
@@ -31,6 +32,7 @@ class Circuit:
         self._rest = first_rest
         self._open_until: float | None = None  # None: closed
         self._trial_since: float | None = None
+        self._has_returned = False
 
     def state(self, now: float) -> CircuitState:
         if self._open_until is None:
@@ -41,7 +43,7 @@ class Circuit:
         """Whether a request may be sent now. If the circuit is half-open, this request is the trial.
 
         If a trial has no result after ``longest_rest`` seconds, the next request becomes the trial."""
-        if self._open_until is None:
+        if self._open_until is None or self._has_returned:
             return True
         if now < self._open_until:
             return False
@@ -60,6 +62,7 @@ class Circuit:
     def failed(self, now: float) -> None:
         """Note a failure: the custodian can't be reached, broke the connection, or gave a late or invalid answer."""
         self._failures += 1
+        self._has_returned = False
         if self._open_until is not None:
             if now < self._open_until:
                 return  # this request was sent before the circuit opened
@@ -74,6 +77,13 @@ class Circuit:
         if self._open_until is not None and now < self._open_until:
             self._open_until = now
             self._trial_since = None
+
+    def returned(self, now: float) -> None:
+        """Allow all requests until the next failure, because a custodian without a connection has answered.
+
+        With a single trial, the requests beside it would fail although a quorum runs."""
+        self.recovered(now)
+        self._has_returned = True
 
     def __repr__(self) -> str:
         return f"Circuit(failures={self._failures}, open_until={self._open_until})"

@@ -184,7 +184,7 @@ class Link:
     def heard(self) -> None:
         """Note that the custodian has answered another call. Callers now count on it, so connect and try it at once."""
         if not self.connected:
-            self.circuit.recovered(time.monotonic())
+            self.circuit.returned(time.monotonic())
             self._heard.set()
 
     def circuit_state(self) -> CircuitState:
@@ -404,6 +404,7 @@ class Link:
             self.first_stream.set()
             self.on_stream()
             now = time.monotonic()
+            self.circuit.returned(now)
             for pending in self._pending.values():
                 pending.sent_at = now  # the wait for a connection does not count for hedging and latency
                 pending.lane = lane

@@ -105,7 +105,7 @@ def test_a_custodian_that_was_off_beyond_its_roster_and_its_documents_comes_back
     site.change_roster("--days", 500)
     shutil.copy(site.layout.coordinator / "roster.json", second := site.new_path())
     site.change_roster("--days", 800)
-    site.renew_bulletins(800)
+    site.renew_bulletins(days=800)
     for name, _ in THREE:
         (site.layout.custodian(name) / "rosters").mkdir(exist_ok=True)
         shutil.copy(second, site.layout.custodian(name) / "rosters/2.json")

@@ -201,6 +201,16 @@ async def test_a_custodian_that_comes_back_is_used_again(committee: FakeCommitte
     assert fanout.links["ch-1"].circuit_state() is CircuitState.CLOSED
 
 
+async def test_a_custodian_that_comes_back_gets_all_requests_at_once(committee: FakeCommittee, fanout: Fanout) -> None:
+    await committee.custodians["ch-1"].stop()
+    while fanout.links["ch-1"].circuit_state() is CircuitState.CLOSED:
+        await collect(fanout.release(request()))
+    await committee.restart("ch-1")
+    assert await connected(fanout, "ch-1", within=30)
+    outcomes = await asyncio.gather(*(collect(fanout.release(request())) for _ in range(4)))
+    assert ["ch-1" in shares(each) for each in outcomes] == [True] * 4
+
+
 async def test_releases_at_once_are_bounded(committee: FakeCommittee, fanout: Fanout) -> None:
     committee.custodians["ch-1"].behaviour.delay = 0.3
     releases = [fanout.release(request()) for _ in range(8)]
