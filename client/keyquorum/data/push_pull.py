@@ -42,7 +42,8 @@ async def push(store: Store, path: Path, *, connections: int, verify: bool, prog
         meter = _Meter(progress, Stage.UPLOAD, header)
         async with _transfer(store, header, connections, meter) as transfer:
             layout = transfer.layout
-            complete = (await store.announce(header)).facts.complete
+            announced = await store.announce(header)
+            complete = announced.facts.complete
             present = await store.blocks(header)
             digests = [b""] * layout.count
             differing: list[int] = []
@@ -73,7 +74,7 @@ async def push(store: Store, path: Path, *, connections: int, verify: bool, prog
             for index in differing:
                 await send(index, digests[index], (await transfer.in_thread(_read, path, transfer, index))[0])
             await send(layout.count, transfer.root, listed)
-    return (await store.complete(header)).facts
+    return (await store.complete(announced.header)).facts
 
 
 async def pull(store: Store, name: str, out: Path, *, connections: int, progress: ProgressCallback) -> DataSet:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 
+from keyquorum.cluster.heirs import is_own
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.file_ids import registered_ids, unmatched
@@ -96,7 +97,8 @@ class StorageMethods:
         if (listing := await Listing.of(self._session)) is not None:
             if entry.facts.earlier_identity:  # only that identity could change its list
                 await listing.remove_earlier(entry.header)
-            else:
+            # The coordinator could delay this command until the caller has inherited the data set, and pushed it.
+            if await is_own(self._session, entry.header.description.owner_identity):
                 await listing.remove(entry.header, by_name=name == entry.facts.name)
         await store.remove(entry.header, began)
         return entry.facts

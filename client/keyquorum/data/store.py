@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator
 from dataclasses import asdict, dataclass
 from typing import Final
@@ -27,6 +28,7 @@ from keyquorum_runtime.timestamps import LAST_SECOND
 __all__ = ["DataSet", "Entry", "Store"]
 
 _LISTING_SECONDS: Final = 1800.0  # for calls that list or delete all objects of a data set
+_LOG = logging.getLogger("keyquorum")
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,12 +137,8 @@ class Store:
         except StateError:
             before = set()
         answer = await self.connection.unary(self._stub.Announce, pb.AnnounceDataRequest(header=header.encoded))
-        entry = await self._open(answer, header.digest)
+        entry = await self._stored(answer, header)
         epoch = entry.header.epoch
-        if epoch < header.epoch:
-            raise RefusedError(
-                Reason.EPOCH, "the coordinator keeps an older header", expected=header.epoch, actual=epoch
-            )
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
         earlier = {each for each in before if each < epoch}
         await track(self._session, header.key_id, _file_id(header), {epoch} - confirmed, earlier, as_of=began)
@@ -153,14 +151,23 @@ class Store:
         return {each.index: each.digest for each in answer.blocks}
 
     async def complete(self, header: DataSetHeader) -> Entry:
-        """End a push, and give the data set its name."""
+        """End a push, and give the data set its name. :meth:`announce` has returned and registered ``header``."""
         name = pb.DataSetName(name=header.digest)
         answer = await self.connection.unary(self._stub.Complete, name, timeout=_LISTING_SECONDS)
-        entry = await self._open(answer, name.name)
+        entry = await self._stored(answer, header)
         listing = await Listing.of(self._session)
-        if listing is not None and await listing.name(header):
-            # The coordinator could delay this push until a removal has ended its first registration.
-            await track(self._session, header.key_id, _file_id(header), {max(header.epoch, entry.header.epoch)})
+        # The coordinator could delay this push until a removal has ended its first registration.
+        was_used = listing is not None and await listing.name(header)
+        # It could also show a newer header that no rewrap has registered, and keep either one.
+        has_moved = entry.header.epoch != header.epoch
+        if was_used or has_moved:
+            await track(self._session, header.key_id, _file_id(header), {header.epoch, entry.header.epoch})
+        if has_moved:
+            _LOG.warning(
+                "warning: %s got a header of epoch %d during this push, so it keeps two epochs. If you have rewrapped"
+                " it, run `keyquorum data deregister --key %s --epoch %d --digest %s`.",
+                *(entry.facts.name, entry.header.epoch, header.key_id, header.epoch, _file_id(header)),
+            )
         return entry
 
     async def remove(self, header: DataSetHeader, as_of: float) -> None:
@@ -188,6 +195,16 @@ class Store:
                 else f"An heir acts for it with KEYQUORUM_FOR={about.owner}.",
             )
         await require_own(self._session, header)
+
+    async def _stored(self, answer: Claimed[pb.StoredDataSet], header: DataSetHeader) -> Entry:
+        """What the store has for ``header``: that one, or a newer one. Raises ``EPOCH``."""
+        entry = await self._open(answer, header.digest)
+        # The coordinator could go back to an epoch that a rewrap has released.
+        if (epoch := entry.header.epoch) < header.epoch:
+            raise RefusedError(
+                Reason.EPOCH, "the coordinator keeps an older header", expected=header.epoch, actual=epoch
+            )
+        return entry
 
     async def _open(
         self, claimed: Claimed[pb.StoredDataSet], wanted: str | None = None, *, earlier: bool = False

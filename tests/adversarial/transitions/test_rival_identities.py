@@ -13,7 +13,7 @@ from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
 from keyquorum_coordinator.api.changes import _may_read
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from tests.adversarial.owners import test_transfers
 from tests.adversarial.owners.test_unwanted_transfers import session_of
 from tests.adversarial.transitions.test_former_heirs import adds_grant, alices_service, replace_a_custodian
@@ -175,6 +175,23 @@ def test_the_removal_of_an_older_version_gives_no_name_back(scene):
     asyncio.run(listing.name(scene.recoverable))
     asyncio.run(listing.remove(older, by_name=False))
     assert by_name(scene, again, scene.recoverable) == "ok"
+
+
+def test_a_removal_that_is_delayed_over_a_recovery_takes_the_name_and_the_grants(scene, monkeypatch):
+    """The removal goes on to release the epoch, with a later number than the push has."""
+    monkeypatch.setattr(Store, "remove", AsyncMock())
+    again, header, grants = scene.admit("hospital"), scene.recoverable, []
+
+    async def inherit_and_push(*_, **__):
+        scene.transfer(heir=again, by_operators=True)
+        await (await Listing.of(session_of(scene, again, header))).name(header)
+        grants.append(adds_grant(scene, again, again))
+
+    monkeypatch.setattr("keyquorum.data.storage_methods.require_unused", inherit_and_push)
+    asyncio.run(StorageMethods(session_of(scene, again, header)).data_remove(header.digest))
+    assert scene.uses(grants[0], header) is Reason.REVOKED
+    with pytest.raises(StateError, match="was removed"):
+        by_name(scene, again, header)
 
 
 def test_an_inherited_name_holds_beside_the_heirs_own_data(scene):

@@ -1,6 +1,7 @@
 """Real clients push and remove data sets: in commands that overlap, and as the heir of several names."""
 
 import asyncio
+import re
 import secrets
 from dataclasses import replace
 from types import SimpleNamespace
@@ -10,13 +11,16 @@ import pytest
 
 import keyquorum
 from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.progress import silent
 from keyquorum.data import store
 from keyquorum.data.listing import Listing
 from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.sealed.opening import rewrap_header
 from keyquorum_coordinator.api.changes import ChangesService
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.trust.data_notices import dependents
+from keyquorum_runtime.rpc.claimed import to_verify
 from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails
 from tests.adversarial.transitions.test_overlapping_commands import delay
 from tests.integration.worker import test_inherited_services
@@ -81,6 +85,46 @@ async def test_a_push_of_an_older_header_does_not_release_the_epoch_of_a_rewrap(
         monkeypatch.setattr(store.Store, "_open", older_at_last)
         await store.Store(client._session).announce(read_sealed(path))
     assert await kept_epochs(owners) == [[1, 2]] * 3
+
+
+def ends_push_with(monkeypatch, header):
+    """The coordinator answers ``Complete`` with this header."""
+    honest = store.Store._open
+
+    async def swapped(self, claimed, *given):
+        monkeypatch.setattr(store.Store, "_open", honest)
+        to_verify(claimed).header = header.encoded
+        return await honest(self, claimed, *given)
+
+    async def lie():
+        monkeypatch.setattr(store.Store, "_open", swapped)
+
+    delay(monkeypatch, store.Store, "complete", lie)
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "data remove"])
+async def test_a_push_that_ends_with_a_newer_header_keeps_both_epochs(owners, monkeypatch, caplog, meanwhile):
+    async with connect(owners.scene) as client:
+        path = await sealed(owners, client)
+        await client.key_rotate("key-1")
+        ends_push_with(monkeypatch, await rewrap_header(client._session, read_sealed(path), None, silent))
+        if meanwhile == "data remove":
+            delay(monkeypatch, Listing, "name", lambda: client.data_remove("scans"))
+        assert (await client.data_push(path)).epoch == 2
+        assert await kept_epochs(owners) == [[1, 2]] * 3
+        await client.data_deregister("key-1", 1, re.findall(r"--key key-1 --epoch 1 --digest (\w+)", caplog.text))
+    assert await kept_epochs(owners) == [[2]] * 3
+
+
+async def test_a_push_after_a_rewrap_neither_keeps_nor_reports_the_released_epoch(owners, monkeypatch):
+    async with connect(owners.scene) as client:
+        await client.data_push(path := await sealed(owners, client))
+        await client.key_rotate("key-1")
+        await client.data_rewrap("scans")
+        assert (await client.data_push(path)).epoch == 2
+        ends_push_with(monkeypatch, read_sealed(path))
+        await fails(Reason.EPOCH, client.data_push(path))
+    assert await kept_epochs(owners) == [[2]] * 3
 
 
 async def test_a_delayed_rewrap_does_not_release_the_epoch_of_a_later_push(owners, monkeypatch):
