@@ -60,8 +60,11 @@ DEFENCES = {
         3, Control.holders, "_retired_in(givers)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
     ),
     "a service's revocation too": (
-        14, Rights.require_service_passed_on, "control.holders(signed.owner)", "[]",
+        14, Rights.require_service_passed_on, "control.holders(owner)", "[]",
         "create rejoin revoke_id transfer"
+    ),
+    "also at an agent": (
+        14, Rights.passed_on, "self.require_service_passed_on", "", "create rejoin revoke_id transfer"
     ),
     "and its update": (18, Control.rivals, "step.heir == name", "False", "create rejoin create update transfer"),
     "and a push": (14, Rights._require_unused, "topic.tag, joined", "topic.tag, 0", "grant rejoin push transfer"),

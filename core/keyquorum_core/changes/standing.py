@@ -15,7 +15,6 @@ from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
 __all__ = [
     "first_named",
     "marks_of",
-    "means_revoked",
     "renamed",
     "require_entries_kept",
     "require_not_revoked",
@@ -29,11 +28,6 @@ _LIFTED: Final = "lifted"
 def revoked(fingerprint: str) -> Topic:
     """The mark of the last list that revoked this owner, or lifted its revocation."""
     return Topic("revoked-owner", fingerprint)
-
-
-def means_revoked(means: str) -> bool:
-    """Whether a mark of :func:`revoked` is a revocation, and not its lift."""
-    return means == _REVOKED
 
 
 def first_named(name: str) -> Topic:

@@ -142,6 +142,9 @@ class Statement(JsonRecord, SignedRecord):
     owner_fingerprint: Annotated[str, optional(text(SHA256_HEX), "")] = ""
     """Of the identity that has this name. If there is none, ``owners`` has the first names that exist."""
     owners: Annotated[tuple[str, ...], optional(texts(text(PRINCIPAL), MAX_OWNERS, 1), ())] = ()
+    passed_on: Annotated[str, optional(text("[0-9a-f]{32}"), "")] = ""
+    """The id of a service that the heir of ``owner`` has inherited, if the question has exactly two topics: the
+    service's list, and its mark ``ended``."""
     description: Annotated[str, optional(text(SHA256_HEX), "")] = ""
     """If the status was asked for: the digest of the custodian's description. ``epochs`` is that of its list."""
     epochs: Annotated[str, optional(text(SHA256_HEX), "")] = ""

@@ -4,7 +4,7 @@ Keys and digests depend on the name and on the identity that sealed the data, so
 *retires* an identity, and names the owner that acts in its place from then on. That owner must accept it.
 
 Each rule that follows transfers is a :data:`Walk`. So it is the same for a custodian, which has the ledger, and for a
-client, agent or coordinator, which asks a quorum.
+client or coordinator, which asks a quorum.
 """
 
 from __future__ import annotations

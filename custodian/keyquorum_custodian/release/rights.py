@@ -6,6 +6,10 @@ no list, and count until something ends them.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import permutations
+
 from keyquorum_core.changes.delegations import not_a_sealer, sealer
 from keyquorum_core.changes.owners import (
     DataSetValue,
@@ -23,10 +27,11 @@ from keyquorum_core.changes.transfers import retired
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy import revocation_lists
+from keyquorum_core.revocations import Revocations
 from keyquorum_core.times import moment
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
@@ -92,14 +97,35 @@ class Rights:
             # A transfer could bring back the grants of a data set that was removed or replaced.
             self._require_unused(topic, joined, removal, f"grant {grant.id}", about.owner)
 
-    def require_service_passed_on(self, signed: Manifest, subject: bytes, control: Control) -> None:
+    def require_service_passed_on(
+        self, owner: str, signer: PublicIdentity, name: str, own_id: str, control: Control
+    ) -> None:
         """No other holder of the owner's name can have ended this service of a retired identity."""
-        name, what = signed.service.name, f"service {signed.service.name}"
-        self._require_not_revoked_by(control.holders(signed.owner), revocation_id(subject), what, signed.owner)
-        for rival, joined in control.rivals(signed.owner, signed.owner_identity):
+        what = f"service {name}"
+        self._require_not_revoked_by(control.holders(owner), own_id, what, owner)
+        for rival, joined in control.rivals(owner, signer):
             topic = Topic(ServiceValue.KIND, name, rival)
             # A transfer could bring back a version that was revoked by its name, or updated.
-            self._require_unused(topic, joined, withdrawn(rival, name), what, signed.owner)
+            self._require_unused(topic, joined, withdrawn(rival, name), what, owner)
+
+    def passed_on(self, owner: str, tags: Sequence[str], control: Control, revocations: Revocations) -> str:
+        """A statement's member ``passed_on``, for a question about this owner with these topics. Raises nothing."""
+        # A caller could have a thousand lists read for one question.
+        if len(tags) != 2:
+            return ""
+        for listing, end in permutations(tags):
+            if (decided := self._changes.at(listing, self._changes.decided_size)) is None:
+                continue
+            with suppress(KeyquorumError):  # a refusal, or a change of another kind
+                value = ServiceValue.of(decided.content)
+                # Anyone could take the list's tag from a leaf. Only who knows the service has the tag of its end.
+                own_id = next((each for each in value.ids_for(owner) if ended(value.identity, each).tag == end), "")
+                if own_id and value.topic.tag == listing and control.is_retired(value.identity):
+                    # The signer could be a stranger to this name, or a thief.
+                    control.require_signature(owner, value.identity, revocations)
+                    self.require_service_passed_on(owner, value.identity, value.name, own_id, control)
+                    return own_id
+        return ""
 
     def _require_not_revoked_by(self, holders: list[PublicIdentity], own_id: str, what: str, owner: str) -> None:
         # A transfer could bring back what the name's owner has revoked before it inherited.

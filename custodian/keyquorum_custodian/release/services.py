@@ -6,6 +6,7 @@ from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.registers import registers_of
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.service import revocation_id
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.control import Control
 
@@ -32,4 +33,6 @@ def require_in_force(signed: Manifest, subject: bytes, rights: Rights, control: 
     rights.require_service(signed, subject)
     if control.is_retired(signed.owner_identity):
         # A transfer could bring back what the name's owner has ended before it inherited.
-        rights.require_service_passed_on(signed, subject, control)
+        rights.require_service_passed_on(
+            signed.owner, signed.owner_identity, signed.service.name, revocation_id(subject), control
+        )

@@ -15,10 +15,8 @@ from dataclasses import dataclass
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import ended
 from keyquorum_core.changes.owners import ServiceValue, withdrawn
-from keyquorum_core.changes.standing import means_revoked, revoked
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import follow_stated, walk_inheritance
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
@@ -38,10 +36,10 @@ async def require_standing(link: Link, roster: Roster, manifest: Manifest, subje
     owner's, listed and not revoked. ``subject`` is the manifest's digest."""
     identity, own_id = manifest.owner_identity, revocation_id(subject)
     ends = ended(identity, own_id), revocation_lists.revoked(manifest.owner, own_id)
-    withdrawal, revocation = withdrawn(identity, manifest.service.name), revoked(identity.fingerprint)
+    withdrawal = withdrawn(identity, manifest.service.name)
     custodians = _Custodians(link, roster, manifest)
     listing = Topic(ServiceValue.KIND, manifest.service.name, identity)
-    answer = await custodians.ask([*ends, withdrawal, revocation, listing], contents=manifest.service.listed)
+    answer = await custodians.ask([*ends, withdrawal, listing], contents=manifest.service.listed)
     # The earlier quorum could bring back a version that its owner has revoked or replaced, also under release 0.2.
     answer.require(lambda said: not any(_meanings(said, each) for each in ends), "the service was revoked or replaced")
     answer.require(
@@ -58,19 +56,13 @@ async def require_standing(link: Link, roster: Roster, manifest: Manifest, subje
     answer.require(lambda said: bool(said.owner_fingerprint), f"no present owner controls the name {manifest.owner}")
     if answer.is_stated(lambda said: said.owner_fingerprint == identity.fingerprint):
         return
-    steps = await follow_stated(walk_inheritance(manifest.owner, identity.fingerprint), custodians.decided)
-    # The earlier quorum could sign a service itself, in any owner's name.
-    answer.require(lambda _: bool(steps), f"its signer is not {manifest.owner}")
-    # The name can have gone to an owner that has inherited nothing.
-    answer.require(lambda said: said.owner_fingerprint == steps[-1].heir_fingerprint, "its signer's heir has left")
+    answer = await custodians.ask([listing, ended(identity, own_id)])
+    # The earlier quorum could sign a service in any owner's name, or bring back one that a transfer has not passed on.
+    answer.require(
+        lambda said: said.passed_on == own_id, f"its signer is not {manifest.owner}, and no transfer has passed it on"
+    )
     # Someone who has left could sign a new service in the old format.
     answer.require(lambda _: manifest.service.listed, "an heir gets no service of release 0.2")
-    # A thief may have signed it. Only an owner that has handed it over itself has answered for it.
-    if any(each.by_operators for each in steps):
-        answer.require(
-            lambda said: not any(map(means_revoked, _meanings(said, revocation))),
-            "the operators have revoked its signer",
-        )
 
 
 @dataclass(slots=True)
@@ -131,13 +123,6 @@ class _Custodians:
         answer.require(lambda said: tuple(each.tag for each in said.topics) == tags, "it answers another question")
         answer.require(lambda said: said.owner == question.owner, "it answers about another owner")
         return answer
-
-    async def decided(self, mark: Topic) -> str:
-        """What a quorum states as the mark's decided meaning. Empty without such a mark or quorum."""
-        stating = dict[str, list[str]]()
-        for name, said in (await self.ask([mark])).statements.items():
-            stating.setdefault(said.topic(mark.tag).decided_means, []).append(name)
-        return next((means for means, names in stating.items() if self.roster.quorum_of().is_qualified(names)), "")
 
 
 def _meanings(statement: Statement, mark: Topic) -> list[str]:

@@ -123,6 +123,7 @@ class Cluster:
 
         states = {each.tag: state(each) for each in topics}
         said = Stub(topic=states.get, owner_fingerprint=self.control.identity(NAME).fingerprint)
+        said.passed_on = self.rights.passed_on(NAME, list(states), self.control, self.at.withdrawn.current())
         return standing._Answer(FIRST, manifest, {each.id: said for each in FIRST.custodians}, {}, self.contents)
 
     # -- what a command sees -------------------------------------------------------------------------------------------

@@ -134,8 +134,7 @@ class Story:
             if each.counts or (each.manifest and await self.cluster.agent_runs(each.manifest, each.subject)):
                 detail = f"{'the gate' if each.counts else 'an agent'} accepts {each.id[:4]}"
                 self.require(not each.ended, ENDED, detail)
-                # A stated limit: an agent asks only for the marks of the service's signer.
-                if each.under in self.heirs and each.counts:
+                if each.under in self.heirs:
                     self.require(not any(map(self.is_inherited, each.revoked_by)), ENDED, detail)
                     # A stated limit: a signer that gets the name back has its own rights again.
                     others = [who for who in each.stopped_by if each.signer not in self.chain(who)]

@@ -10,9 +10,10 @@ import pytest
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum.data.small.epochs import Epochs
 from keyquorum_coordinator.api.acting import Acting
-from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue
+from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal, ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
@@ -23,6 +24,7 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.release.services import require_in_force
+from keyquorum_custodian.server.calls.statements import state
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.agent.standing import require_standing
 from keyquorum_protos.v1.changes_pb2 import StateRequest
@@ -132,14 +134,14 @@ async def test_a_later_owner_of_a_name_gets_no_services_of_the_earlier_ones(owne
 
 async def test_a_service_of_the_last_release_runs_unless_it_was_revoked_then(older):
     owners = Owners(older)
-    kept, ended = [await owners.service(owners.alice, listed=False) for _ in range(2)]
-    revocation = GrantRevocation("demo", "alice", revocation_id(ended[1])).sign(owners.alice.identity)
+    kept, revoked = [await owners.service(owners.alice, listed=False) for _ in range(2)]
+    revocation = GrantRevocation("demo", "alice", revocation_id(revoked[1])).sign(owners.alice.identity)
     for node in older.committee.nodes.values():
         node.gate.revoked_grants.add(revocation, int(time.time()))
     await next_roster(older, oldest_release=RELEASE)
     await owners.enter()
     await owners.expect(kept, runs=True)
-    await owners.expect(ended, runs=False)
+    await owners.expect(revoked, runs=False)
 
 
 async def test_the_coordinator_cannot_make_a_caller_take_itself_for_an_heir(owners, monkeypatch):
@@ -170,14 +172,43 @@ async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners
         recovery = Transfer("alice", each.identity.public, "alice", owners.alice.identity.public.fingerprint, True)
         owners.committee.nodes["ch-1"].control.require_credible(recovery)
         await owners.transfer(each, owners.alice, by_operators=True)
-    assert list(map(owners.gate_serves, services)) == [True] * 3
-    assert list(map(owners.gate_serves, disputed)) == [False] * 3
+    for each in (*disputed, *services):
+        await owners.expect(each, runs=each in services)
     async with connect(owners.scene) as client:
         for name in ("model", "model-0", "model-1", "model-2"):
             await client.service_revoke(name)
-    # An agent knows no rivals, so it refuses only what is revoked under the signer's own identity.
     for each in (*disputed, *services):
         await owners.expect(each, runs=False)
+
+
+@pytest.mark.parametrize("command", ["revoke the name", "revoke the id", "create", "create after the recovery"])
+async def test_an_agent_runs_only_what_a_recovery_passes_on(owners, command):
+    lost = owners.new("alice")
+    service, other = await owners.service(lost), await owners.service(lost, name="other")
+    if command == "create":
+        await owners.service(owners.alice)
+    elif command.startswith("revoke"):
+        ending = {"service": "model"} if "name" in command else {"ends": (revocation_id(service[1]),)}
+        value = Withdrawal(owner="alice", identity=owners.alice.identity.public, **ending)
+        await owners.enter(owners_change(owners.committee, owners.alice.identity, value))
+    await owners.transfer(lost, owners.alice, by_operators=True)
+    if "after" in command:
+        await owners.service(owners.alice)
+    await owners.expect(service, runs="after" in command)
+    await owners.expect(other, runs=True)
+
+
+async def test_a_custodian_states_an_inherited_service_only_to_a_caller_that_knows_its_id(owners):
+    lost = owners.new("alice")
+    own_id, identity = revocation_id((await owners.service(lost))[1]), lost.identity.public
+    await owners.transfer(lost, owners.alice)
+
+    def stated(*ids):
+        topics = Topic(ServiceValue.KIND, "model", identity), *(ended(identity, each) for each in ids)
+        question = Question("00" * 16, tuple(sorted(each.tag for each in topics)), owner="alice")
+        return state(owners.committee.nodes["ch-1"], question).passed_on
+
+    assert [stated(own_id), stated(), stated("a" * 32), stated(own_id, "a" * 32)] == [own_id, "", "", ""]
 
 
 async def test_a_second_recovery_keeps_what_an_earlier_heir_has_signed(owners, monkeypatch):

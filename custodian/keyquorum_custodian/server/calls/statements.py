@@ -8,6 +8,7 @@ from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.changes.statement import MAX_ASKED, MAX_OWNERS, Question, Statement
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.server.calls.subjects import subjects
 
 __all__ = ["state"]
@@ -57,10 +58,16 @@ def state(node: Node, question: Question) -> Statement:
         owner=question.owner,
         owner_fingerprint=fingerprint,
         owners=owners,
+        passed_on=_passed_on(node, question) if fingerprint else "",
         waiting=node.waiting.ends(indexes),
         keys=keys,
         holds=tuple(each for each in keys if node.older_epochs.has_seeds(each)),
     )
+
+
+def _passed_on(node: Node, question: Question) -> str:
+    rights = Rights(node.changes, node.gate.revoked_grants)
+    return rights.passed_on(question.owner, question.topics, node.control, node.withdrawn.current())
 
 
 def _owner(node: Node, name: str) -> tuple[str, tuple[str, ...]]:
