@@ -150,6 +150,7 @@ def main() -> None:
     epochs = {"hr/1": f"1/{'01' * 32}", "hr/2": f"2/{'02' * 32}", "hr/3": "", "hr/4": f"4/{'04' * 32}"}
     holding = replace(stated, keys={"hr": epochs["hr/4"], **epochs}, holds=("hr/2", "hr/4"))
     keeping = replace(stated, topics=(replace(stated.topics[0], kept="ef" * 32, kept_means="05" * 32),))
+    inherited = replace(stated, owner="bob", owner_fingerprint="06" * 32, passed_on="07" * 16)
     for name, statement, by, expect in (
         ("a statement", stated, signer, "current"),
         ("a statement about older epochs", holding, signer, "current"),
@@ -160,6 +161,7 @@ def main() -> None:
         ("a statement in another cluster", replace(stated, cluster_id="ab" * 32), signer, "invalid"),
         ("a statement of another signer", stated, "alice", "invalid"),
         ("a statement with a kept change", keeping, signer, "current"),
+        ("another question, about an inherited service", inherited, signer, "invalid"),
     ):
         vectors.append({"name": name, "expect": expect, "envelope": b64(statement.sign(identity(by)))})
     write("changes", ABOUT, vectors, cluster_id=FIRST.digest, nonce=nonce, topic=tag)

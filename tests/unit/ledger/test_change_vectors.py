@@ -128,3 +128,10 @@ def test_a_statement_without_the_subject_of_the_question_is_invalid():
     found = Statements(roster, question, {custodian: NAMED["a statement"]["envelope"]}, {})
     assert not found.valid
     assert found.problems[custodian] == "its statement answers another question"
+
+
+def test_the_members_about_an_inherited_service_are_pinned():
+    envelope = NAMED["another question, about an inherited service"]["envelope"]
+    payload = peek_payload(envelope, STATEMENT_TYPE, "statement")
+    assert f'"owner":"bob","owner_fingerprint":"{"06" * 32}","passed_on":"{"07" * 16}",'.encode() in payload
+    assert Statement.parse(payload).payload() == payload
