@@ -77,17 +77,19 @@ class Register:
     def roster(self) -> Roster | None:
         return self.chain[-1].roster if self.chain else None
 
-    def history(self) -> list[Roster]:
-        """The chain's rosters, and as many earlier ones as were offered. Each has the digest that the next one names.
+    def history(self, more: Iterable[Roster] = ()) -> list[Roster]:
+        """The chain's rosters, and the earlier ones that were offered or are in ``more``, the oldest first.
 
-        A chain begins late if a roster was pinned, and has a gap if one was installed by hand."""
+        Each earlier one has the digest that the next one names. A chain begins late if a roster was pinned, and has a
+        gap if one was installed by hand."""
         found = {each.digest: each.roster for each in self.chain}
+        shown = self._shown | {each.digest: each for each in more}
         for roster in list(found.values()):
             digest = roster.previous
-            while digest in self._shown and digest not in found:
-                found[digest] = self._shown[digest]
+            while digest in shown and digest not in found:
+                found[digest] = shown[digest]
                 digest = found[digest].previous
-        return list(found.values())
+        return sorted(found.values(), key=lambda each: each.version)
 
     def settled(self) -> list[bytes]:
         return [each.envelope for each in (*self.chain, *self.accepted.values())]

@@ -19,6 +19,7 @@ from keyquorum_runtime.tls.certificates import self_signed
 from tests.adversarial.custodians.test_replayed_cards import Offering
 from tests.adversarial.ledger import test_hidden_changes as hidden
 from tests.adversarial.ledger.test_hidden_changes import DAY, OPERATORS, key_of
+from tests.support.board import Scene
 from tests.support.ceremonies import refused
 
 founded, scene = hidden.founded, hidden.scene
@@ -111,3 +112,80 @@ def test_a_mistyped_operator_is_not_taken_for_removed(scene):
     said = change(scene, "--drop-operator", "pre")
     assert not (scene.root / "next.json").exists()
     assert "no such operator" in said
+
+
+# -- cluster.yaml still has the words from before a theft --------------------------------------------------------------
+
+
+def plan_of(scene, **declared):
+    people = {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory")}
+    return {each.slot: each for each in scene.plan(**people | declared)}
+
+
+def put_in_force(scene, **declared):
+    for each in plan_of(scene, **declared).values():
+        for name in OPERATORS[:2]:
+            scene.inbox(name).propose(each)
+
+
+def replace_keys(scene, role, name):
+    """Gives the member new keys. The board goes on showing its first request."""
+    old = scene.request(name).encode()
+    if role == "coordinator":
+        new = Scene(scene.root / "other").request("main")
+        declared = {role: new.words}
+    else:
+        scene.join(role, name, folder="new")
+        new, names = scene.request("new"), OPERATORS if role == "operator" else ("ch-1", "de-1", "is-1")
+        declared = {f"{role}s": scene.words(*names) | {name: new.words}}
+    scene.board.lie = lambda items: [*items, old, new.encode()]
+    put_in_force(scene, **declared)
+
+
+in_roster = pytest.mark.parametrize(("role", "name"), [("custodian", "ch-1"), ("operator", "quinn")])
+
+
+@in_roster
+def test_a_plan_does_not_admit_the_replaced_request_again(scene, role, name, caplog):
+    replace_keys(scene, role, name)
+    assert plan_of(scene) == {}
+    assert f"the words of {role} {name}" in caplog.text
+
+
+def test_nor_that_of_the_replaced_coordinator(scene):
+    """It has the identity for drills, and the address for new members."""
+    replace_keys(scene, "coordinator", "main")
+    assert "replaced" in refused(Reason.ROSTER, plan_of, scene).message
+
+
+@in_roster
+def test_a_member_that_has_left_does_not_return_with_replaced_keys(scene, role, name):
+    replace_keys(scene, role, name)
+    others = scene.words(*OPERATORS[:2]) if role == "operator" else scene.words("de-1", "is-1")
+    put_in_force(scene, **{f"{role}s": others})
+    assert "replaced" in refused(Reason.ROSTER, plan_of, scene).message
+    assert "roster" in plan_of(scene, **{f"{role}s": others | {name: scene.request("new").words}})
+
+
+def test_another_certificate_does_not_make_replaced_keys_new(scene, theft):
+    scene.inbox("olga")._member.board.post(theft.second.envelope)
+    later = self_signed("demo", "custodian", "ch-1", now=theft.now).certificate.decode()
+    old = replace(scene.request("ch-1"), parts={"card": theft.card(theft.now, tls_certificate=later)})
+    scene.board.lie = lambda items: [*items, old.encode()]
+    assert "roster" not in plan_of(scene, custodians={"ch-1": old.words} | scene.words("de-1", "is-1"))
+
+
+@pytest.mark.parametrize(("role", "name"), [("coordinator", "main"), ("operator", "quinn")])
+def test_a_plan_replaces_no_keys_while_an_earlier_roster_is_hidden(scene, role, name):
+    scene.inbox("olga").view()
+    first = scene.board.register.chain[0].envelope
+    replace_keys(scene, role, name)
+    (scene.root / "olga" / MEMORY).unlink()
+    scene.join("operator", "olga", "--first")
+    shown = scene.board.lie
+    scene.board.lie = lambda items: [each for each in shown(items) if each != first]
+    assert "may be from before" in refused(Reason.ROSTER, plan_of, scene).message
+    # The command also knows the profile's own copy of the first roster.
+    said = scene.client("olga", "cluster", "plan", scene.root / "cluster.yaml")
+    assert "may be from before" not in said
+    assert "roster, version 3" not in said

@@ -5,7 +5,7 @@ A request from the board is used only if the file has its words, or if it is an 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import Final
 
 from keyquorum.admin.inbox.declaration import DEVELOPMENT, Declaration, read_declaration
 from keyquorum.admin.inbox.items import OperatorView
+from keyquorum.admin.inbox.old_words import EARLY, without_replaced
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.admin.operators.policies import SETS, load_source
 from keyquorum.admin.operators.releases import oldest_release_after
@@ -27,7 +28,6 @@ from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.enrolment import open_card
 from keyquorum_core.operators.roster import Operator, Roster, sign_roster
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_runtime.disk.files import read_bytes
@@ -38,22 +38,26 @@ __all__ = ["plan"]
 _IN_ROSTER: Final = ("custodian", "operator")
 _YEAR: Final = 365 * 86400
 _RENEW: Final = 60 * 86400
-_EARLY: Final = 300
-"""Documents are valid from this many seconds before they are made, because clocks differ."""
 
 
-def plan(file: Path, view: OperatorView, own: JoinRequest, now: int, *, again: bool = False) -> list[Document]:
+def plan(
+    file: Path, view: OperatorView, own: JoinRequest, now: int, *, again: bool = False, earlier: Iterable[Roster] = ()
+) -> list[Document]:
     """The documents that must come into force: new ones without signatures, and equal ones that are proposed already.
 
-    Documents that expire within 60 days are renewed; with ``again``, all changes are. Raises :class:`KeyquorumError`.
+    Documents that expire within 60 days are renewed; with ``again``, all changes are. ``earlier`` are the rosters in
+    the profile, which the board may lack. Raises :class:`KeyquorumError`.
     """
     declared, register = read_declaration(read_bytes(file, "the cluster's description")), view.register
     if declared.cluster != own.cluster:
         raise RefusedError(
             Reason.ROSTER, f"{file} is for another cluster", expected=own.cluster, actual=declared.cluster
         )
-    requests = _requests(declared, view)
-    roster = _roster(declared, requests, register, _used(requests, view), now - _EARLY)
+    history = register.history(earlier)
+    requests = without_replaced(_requests(declared, view), history, view.members())
+    # A request keeps its first address and certificate. They must not replace later ones.
+    used = [each for each in requests if any(names_keys_of(old, each) for old in history)]
+    roster = _roster(declared, requests, register, used, now - EARLY)
     if not names_keys_of(register.roster or roster, own):
         raise RefusedError(
             Reason.UNKNOWN_OPERATOR,
@@ -68,7 +72,7 @@ def plan(file: Path, view: OperatorView, own: JoinRequest, now: int, *, again: b
     if cluster_id:  # a new custodian finds only changes in the ledger
         bodies = [*_earlier_bodies(view, {kind for kind, _ in bodies}), *bodies]
     for kind, body in bodies:
-        made = Bulletin(own.cluster, kind, 1, now - _EARLY, now + _YEAR, body)
+        made = Bulletin(own.cluster, kind, 1, now - EARLY, now + _YEAR, body)
         if kind != MEMBERS:
             kind_named(kind).read(made)
         version = view.next_version(Document.peek(sign_bulletin(made, ())).slot)
@@ -106,7 +110,7 @@ def _has_planned_dates(pending: Document, draft: Document, view: OperatorView) -
     if pending in view.signed(pending.slot):
         return True
     limited = isinstance(pending.content, Bulletin) and pending.content.last_moment
-    return not limited and pending.expires_at <= draft.expires_at + _EARLY + MAX_AHEAD
+    return not limited and pending.expires_at <= draft.expires_at + EARLY + MAX_AHEAD
 
 
 def _is_withheld(complete: Document | None, in_force: Document) -> bool:
@@ -155,32 +159,6 @@ def _requests(declared: Declaration, view: OperatorView) -> list[JoinRequest]:
             next_step="Call this member, and add the words to cluster.yaml.",
         )
     return found
-
-
-def _used(requests: list[JoinRequest], view: OperatorView) -> list[JoinRequest]:
-    """The requests whose keys a roster has named. They may have been stolen since, so they never replace newer ones."""
-    current, history, listed = view.register.roster, view.register.history(), view.members()
-    used = [each for each in requests if any(names_keys_of(old, each) for old in history)]
-    if current is None or len(history) == current.version:
-        return used
-    present = {str(requests[0]), *(f"custodian {each.id}" for each in current.custodians)}
-    present |= {f"operator {each.name}" for each in current.operators}
-    known = {"", *(each.digest for each in history)}
-    hidden_until = max((each.issued_at for each in history if each.previous not in known), default=0) + _EARLY
-    for each in requests:
-        if each in used or str(each) not in present:
-            continue
-        card = open_card(each.parts["card"], cluster=each.cluster) if each.role == "custodian" else None
-        # The board could hide the roster that had these keys, so that they look new.
-        if listed.get(str(each)) == each.digest or (card and card.issued_at <= hidden_until):
-            raise RefusedError(
-                Reason.ROSTER,
-                f"the request of {each} has other keys than the roster, and may be from before they were replaced",
-                actual="it is not new, and the board does not show all earlier rosters",
-                next_step="Let an operator who has all rosters run `keyquorum sign`, which puts them on the board. If "
-                "the keys are really new, sign the proposed roster, or use `keyquorum roster change`.",
-            )
-    return used
 
 
 def _roster(

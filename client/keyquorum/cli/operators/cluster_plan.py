@@ -151,9 +151,11 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
     from keyquorum.admin.inbox import planning
     from keyquorum.admin.inbox.completion import planned_steps
     from keyquorum.admin.inbox.effects import in_lines
+    from keyquorum.cluster.profile import load_profile
 
     view = inbox.view()
-    documents = planning.plan(file, view, inbox.request, int(time.time()), again=again)
+    earlier = load_profile(inbox.profile, expired=True).earlier if inbox.profile.exists() else {}
+    documents = planning.plan(file, view, inbox.request, int(time.time()), again=again, earlier=earlier.values())
     planned, chain = [(each, view.changes(each)) for each in documents], view.register.chain
     for document, changes in () if as_json else planned:
         show_changes(document.title, "(proposed already)" if document.signers else "", changes)
