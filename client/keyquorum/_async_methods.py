@@ -996,6 +996,7 @@ class AsyncMethods:
         policy: KeyPolicy | None = None,
         renew: bool = False,
         suite: str | None = None,
+        after: KeyRecord | None = None,
         operator_keys: Sequence[str | os.PathLike[str]] = (),
         progress: ProgressCallback | None = None,
     ) -> KeyRecord:
@@ -1008,9 +1009,12 @@ class AsyncMethods:
         ``policy`` replaces the key's policy, and ``suite`` its sealing suite. For another suite, or a policy that
         protects the key less, as many operators must sign as for a new roster.
         ``operator_keys`` are the key files of the other operators who sign.
+
+        If you have made ``policy`` from that of an epoch, give this epoch as ``after``. Custodians then refuse the
+        order if there is a later epoch, whose changes it would undo.
         """
         return await self._admin.key_rotate(
-            key_id, policy=policy, renew=renew, suite=suite, operator_keys=operator_keys, progress=progress
+            key_id, policy=policy, renew=renew, suite=suite, after=after, operator_keys=operator_keys, progress=progress
         )
 
     async def key_repair(
@@ -1055,9 +1059,12 @@ class AsyncMethods:
         renew: bool = False,
         epoch: int = 0,
         suite: str | None = None,
+        after: KeyRecord | None = None,
     ) -> bytes:
         """Sign the order for :meth:`key_rotate`, for :meth:`order_send`. ``epoch`` 0 is the next number."""
-        return await self._admin.order_rotation(key_id, policy=policy, renew=renew, epoch=epoch, suite=suite)
+        return await self._admin.order_rotation(
+            key_id, policy=policy, renew=renew, epoch=epoch, suite=suite, after=after
+        )
 
     async def order_repair(self, key_id: str, custodian: str, *, epoch: int = 0, replace: bool = False) -> bytes:
         """Sign the order for :meth:`key_repair`, for :meth:`order_send`."""

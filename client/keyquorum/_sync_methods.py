@@ -942,6 +942,7 @@ class SyncMethods(ABC):
         policy: KeyPolicy | None = None,
         renew: bool = False,
         suite: str | None = None,
+        after: KeyRecord | None = None,
         operator_keys: Sequence[str | os.PathLike[str]] = (),
         progress: ProgressCallback | None = None,
     ) -> KeyRecord:
@@ -954,10 +955,19 @@ class SyncMethods(ABC):
         ``policy`` replaces the key's policy, and ``suite`` its sealing suite. For another suite, or a policy that
         protects the key less, as many operators must sign as for a new roster.
         ``operator_keys`` are the key files of the other operators who sign.
+
+        If you have made ``policy`` from that of an epoch, give this epoch as ``after``. Custodians then refuse the
+        order if there is a later epoch, whose changes it would undo.
         """
         return self._run(
             self._async.key_rotate(
-                key_id, policy=policy, renew=renew, suite=suite, operator_keys=operator_keys, progress=progress
+                key_id,
+                policy=policy,
+                renew=renew,
+                suite=suite,
+                after=after,
+                operator_keys=operator_keys,
+                progress=progress,
             )
         )
 
@@ -1005,9 +1015,12 @@ class SyncMethods(ABC):
         renew: bool = False,
         epoch: int = 0,
         suite: str | None = None,
+        after: KeyRecord | None = None,
     ) -> bytes:
         """Sign the order for :meth:`key_rotate`, for :meth:`order_send`. ``epoch`` 0 is the next number."""
-        return self._run(self._async.order_rotation(key_id, policy=policy, renew=renew, epoch=epoch, suite=suite))
+        return self._run(
+            self._async.order_rotation(key_id, policy=policy, renew=renew, epoch=epoch, suite=suite, after=after)
+        )
 
     def order_repair(self, key_id: str, custodian: str, *, epoch: int = 0, replace: bool = False) -> bytes:
         """Sign the order for :meth:`key_repair`, for :meth:`order_send`."""

@@ -111,6 +111,7 @@ class AdminMethods:
         policy: KeyPolicy | None = None,
         renew: bool = False,
         suite: str | None = None,
+        after: KeyRecord | None = None,
         operator_keys: Sequence[str | os.PathLike[str]] = (),
         progress: ProgressCallback | None = None,
     ) -> KeyRecord:
@@ -123,12 +124,15 @@ class AdminMethods:
         ``policy`` replaces the key's policy, and ``suite`` its sealing suite. For another suite, or a policy that
         protects the key less, as many operators must sign as for a new roster.
         ``operator_keys`` are the key files of the other operators who sign.
+
+        If you have made ``policy`` from that of an epoch, give this epoch as ``after``. Custodians then refuse the
+        order if there is a later epoch, whose changes it would undo.
         """
         ceremonies = await self._ceremonies(operator_keys)
-        if not (renew or policy or suite) and self._session.profile.roster.cluster_id:
+        if not (renew or policy or suite or after) and self._session.profile.roster.cluster_id:
             return await ceremonies.rotate(key_id, now=int(self._session.clock()), progress=progress or silent)
         plan = await ceremonies.plan_rotation(
-            key_id, policy=policy, renew=renew, suite=suite, now=int(self._session.clock())
+            key_id, policy=policy, renew=renew, suite=suite, before=after, now=int(self._session.clock())
         )
         if renew and (order := await ceremonies.renewal_under_way(plan)):
             return await ceremonies.make(peek_order(order), progress or silent, order)
@@ -180,11 +184,14 @@ class AdminMethods:
         renew: bool = False,
         epoch: int = 0,
         suite: str | None = None,
+        after: KeyRecord | None = None,
     ) -> bytes:
         """Sign the order for :meth:`key_rotate`, for :meth:`order_send`. ``epoch`` 0 is the next number."""
         ceremonies, now = await self._ceremonies(), int(self._session.clock())
         return ceremonies.sign(
-            await ceremonies.plan_rotation(key_id, policy=policy, renew=renew, epoch=epoch, suite=suite, now=now)
+            await ceremonies.plan_rotation(
+                key_id, policy=policy, renew=renew, epoch=epoch, suite=suite, before=after, now=now
+            )
         )
 
     async def order_repair(self, key_id: str, custodian: str, *, epoch: int = 0, replace: bool = False) -> bytes:

@@ -6,17 +6,23 @@ key this way. These tests also show that it can withhold messages, but cannot ma
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import io
+import math
 import secrets
 import time
 from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from keyquorum.admin.operators.orders import peek_order
+from keyquorum.cli.operators.ceremony import rotate
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -37,6 +43,7 @@ from tests.support.client_world import (
     CLUSTER,
     COMMITTEE,
     COORDINATOR,
+    PASSPHRASE,
     FakeCustodian,
     World,
     job_folder,
@@ -276,6 +283,58 @@ async def test_a_ceremony_that_ends_with_another_certificate_is_caught(world: Wo
         with pytest.raises(KeyquorumError) as caught:
             await client.key_create("new")
     assert caught.value.reason is Reason.CEREMONY
+
+
+class DiesInACeremony(FakeCoordinator):
+    deaths = math.inf
+
+    async def RunCeremony(self, request, context):
+        yield pb.CeremonyEvent(step="propose")
+        self.deaths -= 1
+        if self.deaths >= 0:
+            raise UnavailableError(Reason.UNAVAILABLE, "the coordinator is stopping")
+        async for event in super().RunCeremony(request, context):
+            yield event
+
+
+async def test_a_ceremony_says_once_that_it_waits_for_the_coordinator(world, tmp_path, caplog):
+    coordinator = DiesInACeremony(world)
+    coordinator.deaths = 2
+    async with deceived(coordinator, tmp_path) as client:
+        assert (await client.key_create("new")).epoch == 1
+    assert caplog.text.count("Trying for up to 5 minutes to follow ceremony") == 1
+
+
+async def test_a_rotation_ends_if_the_coordinator_stays_away(world, tmp_path, monkeypatch):
+    monkeypatch.setattr("keyquorum.admin.operators.following._AWAY_SECONDS", 0)
+    async with deceived(DiesInACeremony(world), tmp_path) as client:
+        client._session.connection("operator")._patience = 0.5
+        with pytest.raises(UnavailableError, match="is not known yet") as caught:
+            await client.key_rotate("demo")
+    assert "keyquorum key show demo" in caught.value.next_step
+
+
+@pytest.mark.parametrize("to_file", [False, True])
+async def test_a_changed_policy_is_signed_only_for_the_epoch_that_it_is_from(world, tmp_path, monkeypatch, to_file):
+    """Epoch 2 has a shorter lease. The coordinator shows it only after the command has read the policy of epoch 1."""
+    orders, file = [], tmp_path / "order.json"
+
+    class Records(FakeCoordinator):
+        async def RunCeremony(self, request, context):
+            orders.append(request.plan)
+            yield pb.CeremonyEvent(step="propose")
+
+    async with deceived(Records(world), tmp_path) as client:
+        first = await client.key("demo")
+        strict = replace(first.policy, lease_seconds=5, reattest_seconds=5)
+        second = replace(first, epoch=2, policy=strict, certificate_sha256="2" * 64)
+        monkeypatch.setattr("keyquorum.admin.operators.ceremonies.get_key", AsyncMock(return_value=second))
+        monkeypatch.setenv("KEYQUORUM_PASSPHRASE", PASSPHRASE)
+        out = file if to_file else None
+        with suppress(RefusedError):  # this coordinator sends no outcome
+            await asyncio.to_thread(rotate, "demo", retain="90d", out=out, profile=client.profile.path)
+    plan = peek_order(file.read_bytes() if to_file else orders[0])
+    assert (plan.policy.lease_seconds, plan.certificate) == (first.policy.lease_seconds, first.certificate_sha256)
 
 
 # -- the job ----------------------------------------------------------------------------------------------------------

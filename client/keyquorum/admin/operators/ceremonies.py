@@ -13,9 +13,9 @@ import time
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 
-import grpc.aio
-
+from keyquorum.admin.operators.following import follow
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, open_certificate, record_of
@@ -514,8 +514,13 @@ class Ceremonies:
     async def _require_decided(self, made: EpochCertificate) -> None:
         """Raise ``LEDGER_UNWITNESSED`` unless a quorum states that the certificate is decided."""
         plan = made.plan
-        statements = (await Changes(self._connection, self._profile).ask([], [made.digest])).statements
         step = f"Do not rely on it until `keyquorum key show {plan.key_id}` shows it as active."
+        try:
+            statements = (await Changes(self._connection, self._profile).ask([], [made.digest])).statements
+        except UnavailableError as error:
+            error.message = f"the outcome of ceremony {plan.ceremony_id} is not known yet: {error.message}"
+            error.next_step = step
+            raise
         with Report(Needs.DECISION, step, reason=Reason.LEDGER_UNWITNESSED) as report:
             report.take(statements, made.digest, f"epoch {plan.epoch} of key {plan.key_id}")
 
@@ -531,14 +536,12 @@ class Ceremonies:
         await self._check_signers(plan, request.plan)
         if early is not None:
             request.nonce, request.history = early.question.nonce, early.question.history
-        connection = self._connection
-        backoff = connection.backoff(until=float("inf"))
-        while True:
-            try:
-                return await self._follow(plan, request, progress, early)
-            except grpc.aio.AioRpcError as error:
-                if not (connection.transient(error) and await backoff.wait()):
-                    raise connection.error(error) from None
+        step = (
+            f"The ceremony can still complete. When the coordinator is back, run `keyquorum key show {plan.key_id}` and"
+            f" `keyquorum key ceremonies {plan.key_id}`."
+        )
+        attempt = partial(self._follow, plan, request, progress, early)
+        return await follow(self._connection, attempt, f"ceremony {plan.ceremony_id}", step)
 
     async def _follow(
         self,

@@ -13,10 +13,10 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
-import grpc.aio
-
+from keyquorum.admin.operators.following import follow
 from keyquorum.admin.operators.revocations import fetch, successor
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.ledger.source import LogSource
@@ -160,13 +160,8 @@ class Drills:
         request = pb.RunDrillRequest(drill_id=secrets.token_hex(16), kind=kind, key_id=key_id)
         if kind in ("revocation", FULL):
             request.revoke, request.lift = documents or await self._revocations(kind, now)
-        backoff = self._connection.backoff(until=float("inf"))
-        while True:
-            try:
-                return await self._follow(request, moment)
-            except grpc.aio.AioRpcError as error:
-                if not (self._connection.transient(error) and await backoff.wait()):
-                    raise self._connection.error(error) from None
+        step = "When the coordinator is back, run `keyquorum drill list`."
+        return await follow(self._connection, partial(self._follow, request, moment), f"drill {request.drill_id}", step)
 
     async def report(self, drill_id: str) -> FinishedDrill:
         """The report of a finished drill. Raises ``NOT_FOUND``, ``STATE`` if it is still running, ``SIGNATURE…``."""

@@ -112,10 +112,12 @@ def rotate(
             given["recoverable"] = recoverable
         before = client.key(key)
         policy = _changed(before.policy, given) if given else None
+        # The coordinator could hide an epoch from only this reading, so that the older policy replaces the newer one.
+        after = before if given else None
         if out is not None or inbox:
             _write(
                 client,
-                client.order_rotation(key, policy=policy, renew=renew, epoch=epoch, suite=suite),
+                client.order_rotation(key, policy=policy, renew=renew, epoch=epoch, suite=suite, after=after),
                 out,
                 inbox,
                 operator_key,
@@ -124,7 +126,13 @@ def rotate(
             return
         with bars() as report:
             record = client.key_rotate(
-                key, policy=policy, renew=renew, suite=suite, operator_keys=operator_key or (), progress=report
+                key,
+                policy=policy,
+                renew=renew,
+                suite=suite,
+                after=after,
+                operator_keys=operator_key or (),
+                progress=report,
             )
         show_record(record, as_json)
         if record.absent and not confirms(record.quorum, record.quorum.mask(record.custodians)):
