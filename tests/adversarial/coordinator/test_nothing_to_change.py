@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import time
+from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -31,6 +33,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.revocations import Revocation, Revocations
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
 from keyquorum_runtime.timestamps import utc
 from tests.support.ceremonies import refused
@@ -370,3 +373,24 @@ def test_a_plan_proves_that_a_kind_has_no_document(coordinator, monkeypatch, cap
     inbox.outcomes = partial(Inbox.outcomes, inbox)
     assert cluster_plan._unchanged(inbox, Mock(in_ledger={}, base={"roster": roster}.get), []).outcome == outcome
     assert ("NOT CONFIRMED" in capsys.readouterr().err) is hidden
+
+
+@pytest.mark.parametrize("is_void", [False, True], ids=["withheld", "void"])
+def test_a_list_that_the_ledger_lacks_adds_nothing_unseen(coordinator, monkeypatch, caplog, is_void):
+    """It revokes one owner, and lifts a revocation that only the admins have installed."""
+    committee, now = coordinator.committee, int(time.time())
+    signers, cluster_id = [committee.operator.identity], committee.roster.cluster_id
+    revoked, lifted, new = (Revocation("owner", each * 64, "test", now) for each in "abc")
+    body = {"revoked": [revoked.as_json()], "lifted": [lifted.as_json()]}
+    shown = Bulletin(committee.cluster, "revocations", 1, now, now + 3600, body, cluster_id=cluster_id)
+    if is_void:
+        enter(committee, sign_bulletin(replace(shown, body={"revoked": [], "lifted": []}), signers))
+    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=sign_bulletin(shown, signers))))
+    monkeypatch.setattr(revocations, "Changes", lambda *_: coordinator)
+    held = asyncio.run(revocations.fetch(connection, committee))
+    how = {"lift": False, "now": now, "expires_at": now + 3600, "signers": signers, "lineage": held.lineage}
+    made = Revocations.read(revocations.successor(held.document, committee.cluster, new, **how)[0])
+    # A successor of the withheld list counts only if that one enters first.
+    assert (lifted.name in made.lifted) is not is_void
+    assert f"revoke owner {revoked.subject}" in caplog.text
+    assert made.revoked.keys() - held.in_ledger.revoked.keys() == {revoked.name, new.name}

@@ -284,10 +284,19 @@ def test_revoking_a_revoked_subject_proposes_the_list_again_once(scene, monkeypa
         assert again.expires_at == first.expires_at  # a command that fails must not stop releases earlier
 
 
-def list_in_force(scene, monkeypatch, entry, outcome=Outcome.IN_FORCE):
+@pytest.mark.parametrize("lifted", ["b" * 64, "c" * 64], ids=["this subject", "another one"])
+def test_revoking_again_does_not_call_the_others_to_sign_a_waiting_lift(scene, monkeypatch, lifted):
+    first = list_in_force(scene, monkeypatch, ("owner", "b" * 64), also=["c" * 64])
+    scene.client("olga", "revoke", "owner", lifted, "--reason", "found", "--lift")
+    assert "the same list again" in scene.client("olga", "revoke", "owner", "b" * 64, "--reason", "stolen")
+    waiting = scene.inbox("per").view().pending("revocations")
+    assert (waiting.replaces, waiting.body) == (first.digest, first.body)
+
+
+def list_in_force(scene, monkeypatch, entry, outcome=Outcome.IN_FORCE, also=()):
     """The operators have signed a list with this entry, and the custodians state this outcome."""
     now, lineage = int(time.time()), Lineage(scene.board.register.roster.cluster_id)
-    how = {"now": now, "expires_at": now + DAY, "signers": [key_of(scene, "olga"), key_of(scene, "per")]}
+    how = {"now": now, "expires_at": now + DAY, "signers": [key_of(scene, "olga"), key_of(scene, "per")], "also": also}
     first, envelope = successor(None, "demo", Revocation(*entry, "lost", now), lift=False, lineage=lineage, **how)
     scene.inbox("olga").add(envelope)
     held = HeldRevocations(first, (), (), Confirmation(outcome, {}), replace(lineage, given=first))

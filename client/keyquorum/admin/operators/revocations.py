@@ -25,6 +25,7 @@ from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, peek_bulletin, sign_bulletin, verify_bulletin
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
+from keyquorum_core.revocations import changes as changed_entries
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
@@ -79,6 +80,12 @@ class HeldRevocations:
     """What the custodians state about the document if it is a change, or about the fact that the ledger has none."""
     lineage: Lineage = NO_LINEAGE
     """The cluster's id, and the change that the next one must replace."""
+    _in_ledger: Revocations | None = None
+
+    @property
+    def in_ledger(self) -> Revocations:
+        """As :attr:`revocations`, but the ledger's own if a quorum states that it lacks the document."""
+        return self._in_ledger or self.revocations
 
     @property
     def is_confirmed(self) -> bool:
@@ -135,6 +142,8 @@ def successor(
         # The ledger may have refused the previous version. Its entries are kept, and so are those in force.
         revoked |= Revocations.read(lineage.given).revoked
         if previous is None or previous.replaces != lineage.given.digest:
+            # A lift in a void list would end a revocation that only the admins have installed.
+            lifted = {}
             _keep_lifts(lineage.given, revoked, lifted)
         # The coordinator could have shown its signers an old list, whose lift was undone since.
         lifted = {name: each for name, each in lifted.items() if name not in revoked}
@@ -206,14 +215,25 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
     except UnavailableError:  # a revocation must be possible while custodians are away
         _LOG.warning("warning: no quorum of custodians says which list of revocations is the newest")
         return _stated(replace(held, lineage=Lineage(cluster_id, document)), reading.statements)
-    if document is not None and (document.digest == stated.digest or on_its_way(document, stated.digest)):
+    if document is not None and document.digest == stated.digest:
         return _stated(replace(held, lineage=Lineage(cluster_id, document)), reading.statements)
     newest = await asyncio.to_thread(peek_bulletin, reading.content(stated)) if stated.digest else None
     held = replace(held, lineage=Lineage(cluster_id, newest))
     # The coordinator could show an older list, so that the next one drops entries.
     if newest is not None and (document is None or not document.cluster_id or document.version < newest.version):
         held, reading = replace(held, document=newest), await changes.ask([_TOPIC], [newest.digest])
+    elif document is not None and document.cluster_id:
+        held = replace(held, _in_ledger=NOTHING if newest is None else Revocations.read(newest))
+        _warn_of_other_entries(held)
+        if on_its_way(document, stated.digest):
+            held = replace(held, lineage=Lineage(cluster_id, document))
     return _stated(held, reading.statements)
+
+
+def _warn_of_other_entries(held: HeldRevocations) -> None:
+    """The coordinator could show a list that the operators have given up, so that they sign its entries again."""
+    for line in changed_entries(held.in_ledger, held.revocations):
+        _LOG.warning("warning: the ledger lacks this signed change, which can enter with the next list: %s", line)
 
 
 async def _was_upgraded(changes: Changes, profile: Profile) -> bool:

@@ -188,7 +188,7 @@ def send(
     with output.client_of(profile, passphrase_file) as client:
         before = client.revocations()
         held = client.revoke(envelope, after=before)
-    _show_sent(before.revocations, held, as_json)
+    _show_sent(before.in_ledger, held, as_json)
 
 
 def show(
@@ -254,7 +254,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         latest = inbox.latest("revocations") if inbox else None
         if latest and (previous is None or latest.version > previous.version):
             previous, waits = peek_bulletin(latest.envelope), bool(inbox and inbox.item(latest.digest).missing)
-            _end_if_proposed(wish, (subject, *also), present.revocations, Revocations.read(previous))
+            _end_if_proposed(wish, (subject, *also), present.in_ledger, Revocations.read(previous))
     ask = output.passphrase_source(passphrase_file)
     me = found.principal("operator")
     signers = [unlock(me.key_file, "operator", me.name, ask)]
@@ -284,7 +284,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         is_listed, already = True, error if present.is_confirmed else None
     if inbox is not None:
         # A new proposal would supersede the one that the others are signing, and lose their signatures.
-        if is_listed and waits and previous is not None:
+        # But they must not be called to sign a waiting lift as the same list again.
+        if is_listed and waits and previous is not None and previous.body == made.body:
             made = previous
         else:
             made = replace(made, version=max(made.version, inbox.view().next_version(made.kind)))
@@ -312,6 +313,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     if wish.out is not None:
         write_new(wish.out, envelope, private=False)
     before = Revocations.read(previous) if previous is not None else NOTHING
+    if present is not None:  # the coordinator's list can have entries that are not in force
+        before = present.in_ledger
     if wish.offline or missing > 0:
         _end_if(already, f"{_WITHHELD}, have the others sign {wish.out}, and run `keyquorum revoke send` with it.")
         _show_unsent(before, made, max(0, missing), as_json)
