@@ -42,6 +42,7 @@ from keyquorum_runtime.timestamps import LAST_SECOND
 __all__ = ["OwnerRecord", "TransferMethods", "TransferRecord"]
 
 _LOG = logging.getLogger("keyquorum")
+_READINGS: Final = 3
 _TO_SIGN: Final = 7 * 86400
 """Seconds that operators have to sign their transfer and to send it."""
 
@@ -97,10 +98,20 @@ class TransferMethods:
 
         Raises ``UNKNOWN_OWNER`` if no one knows the name, and ``NO_QUORUM``.
         """
-        profile, changes = self._session.profile, self._changes()
-        name = profile.principal("owner").name if name is None else name
+        changes = self._changes()
+        name = self._session.profile.principal("owner").name if name is None else name
         check(PRINCIPAL, name, "owner name")
-        steps, present = await steps_of(changes, name), await self._fingerprint_of(name)
+        steps = await steps_of(changes, name)
+        for _ in range(_READINGS):
+            found, before = await self._owner_after(name, steps), steps
+            # The coordinator could end a transfer meanwhile, which would be shown neither as done nor as waiting.
+            steps = await steps_of(changes, name)
+            if steps == before:
+                return found
+        raise UnavailableError(Reason.NO_QUORUM, f"the transfers of {name} keep changing", next_step="Try again.")
+
+    async def _owner_after(self, name: str, steps: Sequence[tuple[str, Step]]) -> OwnerRecord:
+        profile, changes, present = self._session.profile, self._changes(), await self._fingerprint_of(name)
         # Custodians do not name an owner that is revoked or removed, but its transfer can wait.
         candidates = {present, *(step.heir_fingerprint for _, step in steps[-1:])} - {""}
         if profile.operator is not None:

@@ -59,13 +59,16 @@ class KeyOrders:
         client, form = await self._operator(), request.query_params
         key_id, fresh = _key_id(form), "fresh" in form
         if request.method == "POST":
-            newest = (await client.key(key_id)).epoch
+            shown = await client.key(key_id)
+            newest = shown.epoch
             # A second click, or a page from before another rotation, must not rotate the key once more.
             if form.get("epoch") != str(newest):
                 raise StateError(
                     Reason.EPOCH, f"key {key_id} has epoch {newest} now", next_step="Load the page again, and decide."
                 )
-            await self._order("rotate", key_id, lambda note: client.key_rotate(key_id, renew=fresh, progress=note))
+            await self._order(
+                "rotate", key_id, lambda note: client.key_rotate(key_id, renew=fresh, after=shown, progress=note)
+            )
         order = self._orders.get(("rotate", key_id))
         # The order is looked at first: the page must not show a finished order with the epoch from before it.
         running = order is not None and order.running

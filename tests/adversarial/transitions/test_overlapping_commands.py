@@ -9,6 +9,7 @@ import pytest
 
 from keyquorum.admin.collateral import delivery
 from keyquorum.cluster.changes import Changes
+from keyquorum.console import key_orders
 from keyquorum.data.listing import Listing
 from keyquorum.data.small.epochs import Epochs
 from keyquorum_core.changes.owners import DataSetValue, Notice
@@ -118,3 +119,14 @@ async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypa
     assert Reason.STATE in reasons
     assert await push("bob", "b" * 64) is None
     assert meanings() == {"", "b" * 64}
+
+
+async def test_the_console_rotates_only_the_epoch_on_its_page(scene, monkeypatch):
+    request = SimpleNamespace(method="POST", query_params={"key": "key-1", "epoch": "1"})
+    monkeypatch.setattr(key_orders, "_PATIENCE", 600)
+    async with connect(scene) as client:
+        orders = key_orders.KeyOrders(SimpleNamespace(client=lambda: asyncio.sleep(0, client)), print)
+        delay(monkeypatch, key_orders.KeyOrders, "_order", lambda: client.key_rotate("key-1"))
+        with pytest.raises(KeyquorumError):
+            await orders.rotate(request)
+        assert (await client.key("key-1")).epoch == 2

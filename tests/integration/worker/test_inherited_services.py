@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum.data.small.epochs import Epochs
 from keyquorum_coordinator.api.acting import Acting
@@ -32,6 +33,7 @@ from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster, older
 from tests.adversarial.promises.test_real_epochs import WorkerLink
+from tests.adversarial.transitions.test_overlapping_commands import delay
 from tests.support.scenes.changes import acceptance, owners_change
 
 __all__ = ["older"]
@@ -268,3 +270,10 @@ async def test_a_worker_gets_no_list_of_services_for_the_tag_in_a_leaf(owners, g
     answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question, contents=True)))
     assert answer.statements
     assert not list(answer.contents)
+
+
+async def test_a_transfer_that_ends_during_the_question_is_shown(owners, monkeypatch):
+    delay(monkeypatch, TransferMethods, "_fingerprint_of", lambda: owners.transfer(owners.new("dora"), owners.alice))
+    async with connect(owners.scene) as client:
+        found = await client.owner("dora")
+    assert (found.controller, [each.state for each in found.transfers]) == ("alice", ["done"])
