@@ -490,7 +490,8 @@ class SyncMethods(ABC):
         """Replace a service by the one that ``folder`` describes now, sealed to the key's newest epoch.
 
         Its key, end date and limit of agents stay, unless you give others. Running agents change to the new version,
-        and all earlier ones end. Raises ``NOT_FOUND`` if there is no service of this name, and ``NO_QUORUM``.
+        and all earlier ones end. Raises ``NOT_FOUND`` if there is no service of this name, ``REVOKED`` if another
+        command revokes or replaces it meanwhile, and ``NO_QUORUM``.
         """
         return self._run(self._async.service_update(folder, key=key, until=until, progress=progress))
 

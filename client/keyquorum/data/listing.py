@@ -6,7 +6,9 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from itertools import takewhile
 from typing import Final, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading
@@ -36,7 +38,7 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
-from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 
 __all__ = ["Listing", "require_meant", "revocation_report"]
@@ -270,9 +272,9 @@ class Listing:
         return report.decided
 
     async def services(self, name: str) -> tuple[ListedService, ...]:
-        """The services of this name that are listed and not withdrawn, also those whose date has passed."""
+        """The services of this name that are listed and not withdrawn, also expired ones. The newest is the last."""
         found = list[ListedService]()
-        for identity in (self._owner.identity.public, *await self._inherited()):
+        for identity in (*await self._inherited(), self._owner.identity.public):
             found += await self._services_in(replace(self._services(name), identity=identity))
         return tuple(found)
 
@@ -287,6 +289,18 @@ class Listing:
             return ()
         marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
         return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
+
+    async def require_successor(self, name: str, new_id: str, seen: Sequence[ListedService]) -> None:
+        """Check that a listed version follows the newest of ``seen``. Otherwise withdraw it, and raise ``REVOKED``."""
+        listed, now = await self.services(name), self._session.clock()
+        before = list(takewhile(lambda each: each.id != new_id, listed))
+        # A list without the new version could be a stale quorum's.
+        if len(before) < len(listed) and _last_in_date(before, now) == _last_in_date(seen, now):
+            return
+        # This only tidies the list: no one has the new version's manifest.
+        with suppress(KeyquorumError), _report() as report:
+            await self.end(report, [new_id], f"the new version of service {name}")
+        raise _has_ended(f"service {name}")
 
     async def end_versions(self, name: str, ids: Collection[str], new_id: str) -> None:
         """Withdraw ``ids``, and all versions that are inherited, in no list, or listed before the decided ``new_id``.
@@ -532,6 +546,10 @@ def _for_other_name(before: _Value, empty: _Value, reading: Reading) -> _Value:
         message = f"you already use the name {before.topic.name} as {before.owner}"
         raise StateError(Reason.EXISTS, message, next_step="Choose another name.")
     return empty
+
+
+def _last_in_date(services: Sequence[ListedService], now: float) -> ListedService | None:
+    return next((each for each in reversed(services) if each.not_after > now), None)
 
 
 def _removed(value: DataSetValue) -> DataSetValue:

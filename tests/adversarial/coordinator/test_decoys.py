@@ -1,12 +1,17 @@
 """A command acts on what its user has named, also if the coordinator offers a decoy in its place (G9)."""
 
+import asyncio
 import hashlib
 from dataclasses import replace
+from functools import partial
 from itertools import count
+from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum.cluster.changes import Changes
+from keyquorum.data.methods import DataMethods
+from keyquorum.jobs.services.methods import ServiceMethods
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.epochs import epoch_topic
 from keyquorum_core.changes.statement import TopicState
@@ -15,6 +20,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse, KnownOwner
+from tests.adversarial.transitions.test_overlapping_commands import delay
 from tests.support.agents import describe
 from tests.support.ceremonies import refused
 from tests.support.cluster import KEY
@@ -200,6 +206,54 @@ def test_revoking_one_version_warns_of_another_that_the_coordinator_hides(me, ca
     with hiding(me, 1):
         me.client.service_revoke(me.facts.id)
     assert f"keyquorum service revoke {me.name}" in caplog.text
+
+
+def meanwhile(monkeypatch, other):
+    """The coordinator delays the next update of a service, after its first reading, until ``other`` has ended."""
+    delay(monkeypatch, DataMethods, "key_export", partial(asyncio.to_thread, other))
+
+
+def active(me):
+    return [each for each in me.client.services() if (each.name, each.state) == (me.name, "active")]
+
+
+@pytest.mark.parametrize("by", ["name", "id"])
+def test_a_delayed_update_does_not_bring_back_a_revoked_service(me, monkeypatch, by):
+    folder = describe(me.path(), me.name)
+    first = me.client.service_create(folder, key=KEY, until="1h")
+    meanwhile(monkeypatch, lambda: me.client.service_revoke(getattr(first, by)))
+    refused(Reason.REVOKED, me.client.service_update, folder)
+    assert not active(me)
+    refused(Reason.NOT_FOUND, me.client.service_update, folder)
+
+
+def test_a_delayed_update_does_not_bring_back_a_replaced_end_date(me, monkeypatch):
+    folder = describe(me.path(), me.name)
+    first = me.client.service_create(folder, key=KEY, until="9h")
+    meanwhile(monkeypatch, lambda: me.client.service_update(folder, until="1h"))
+    refused(Reason.REVOKED, me.client.service_update, folder)
+    (short,) = active(me)
+    assert me.client.service_update(folder).not_after == short.not_after < first.not_after
+
+
+def test_the_coordinator_does_not_choose_the_version_whose_key_and_end_date_stay(me, monkeypatch):
+    me.client.key_create(me.name)
+    folder = describe(me.path(), me.name)
+    first = me.client.service_create(folder, key=KEY, until="9h")
+    second = me.client.service_create(folder, key=me.name, until="1h")
+    monkeypatch.setattr(ServiceMethods, "_stored", AsyncMock(side_effect=[[first], [first, second]]))
+    refused(Reason.MALFORMED, me.client.service_update, folder)
+    made = me.client.service_update(folder)
+    assert (made.key_id, made.not_after) == (second.key_id, second.not_after)
+
+
+def test_an_update_can_be_repeated_if_the_coordinator_has_not_stored_it(me, monkeypatch, caplog):
+    folder = describe(me.path(), me.name)
+    first = me.client.service_create(folder, key=KEY, until="1h")
+    me.client.service_create(folder, key=KEY, until=first.not_after)
+    monkeypatch.setattr(ServiceMethods, "_stored", AsyncMock(return_value=[first]))
+    assert me.client.service_update(folder).not_after == first.not_after
+    assert f"has the key {KEY} of an earlier one" in caplog.text
 
 
 # -- epochs ------------------------------------------------------------------------------------------------------------

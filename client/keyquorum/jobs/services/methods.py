@@ -9,6 +9,7 @@ import os
 import secrets
 import shutil
 import tempfile
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -33,6 +34,7 @@ from keyquorum.jobs.services.folder import read_service
 from keyquorum.jobs.services.record import EARLIER, ServiceRecord
 from keyquorum.jobs.submit import prepare
 from keyquorum.legacy.receipts import require_receipts
+from keyquorum_core.changes.owners import ListedService
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
@@ -91,7 +93,8 @@ class ServiceMethods:
         """Replace a service by the one that ``folder`` describes now, sealed to the key's newest epoch.
 
         Its key, end date and limit of agents stay, unless you give others. Running agents change to the new version,
-        and all earlier ones end. Raises ``NOT_FOUND`` if there is no service of this name, and ``NO_QUORUM``.
+        and all earlier ones end. Raises ``NOT_FOUND`` if there is no service of this name, ``REVOKED`` if another
+        command revokes or replaces it meanwhile, and ``NO_QUORUM``.
         """
         found = await _read(folder, progress)
         assert found.settings.options.service is not None  # noqa: S101 - read_service sets it
@@ -99,22 +102,26 @@ class ServiceMethods:
         listing = await Listing.of(self._session)
         stored = [each for each in await self._stored() if each.name == name and each.state not in ("revoked", EARLIER)]
         # The coordinator could hide a version, so that its secrets stay in use.
-        listed = set() if listing is None else {each.id for each in await listing.services(name)}
+        listed = () if listing is None else await listing.services(name)
         if not (stored or listed):
             raise StateError(
                 Reason.NOT_FOUND, f"you have no service {name}", next_step="Make it with `keyquorum service create`."
             )
-        # It could also show a revoked version, to get its later end date.
-        last = next((each for each in stored if listing is None or _ledger_id(each) in listed), None)
+        last = stored[0] if listing is None else _newest_of(stored, listed)
         if key is None:
             if last is None:
-                raise wrong("key", f"a key, because the custodians confirm no stored version of {name}", "none")
+                raise wrong("key", f"a key, because no stored version of {name} is confirmed as the newest", "none")
             key = last.key_id
+            if listed and _ledger_id(last) != listed[-1].id:
+                _LOG.warning(
+                    "warning: the newest version of %s is not stored, so the next has the key %s of an earlier one",
+                    *(name, key),
+                )
         if until is None:
             if last is None or last.state == "ended":
                 raise wrong("until", f"an end date, because no version of {name} is confirmed to be in force", "none")
             until = last.not_after
-        made = await self._create(found, key, until, stored[0].replicas if stored else None)
+        made = await self._create(found, key, until, stored[0].replicas if stored else None, listed)
         if made.state == "pending":
             raise UnavailableError(
                 Reason.NO_QUORUM,
@@ -125,12 +132,15 @@ class ServiceMethods:
             for each in stored:
                 await self.service_revoke(each.id)
             return made
-        await listing.end_versions(name, listed | set(map(_ledger_id, stored)), _ledger_id(made))
+        ending = {each.id for each in listed} | set(map(_ledger_id, stored))
+        await listing.end_versions(name, ending, _ledger_id(made))
         for each in stored:
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return made
 
-    async def _create(self, found: JobFolder, key: str, until: Time, replicas: int | None) -> ServiceRecord:
+    async def _create(
+        self, found: JobFolder, key: str, until: Time, replicas: int | None, replaces: Sequence[ListedService] = ()
+    ) -> ServiceRecord:
         found = replace(found, settings=await resolve(self._session, found.settings))
         to, owner, now = (
             await DataMethods(self._session).key_export(key),
@@ -149,6 +159,9 @@ class ServiceMethods:
         manifest, payload = open_manifest(envelope, owner.identity.public)
         # The coordinator gets the service only after the ledger has listed it, so a failure here leaves nothing usable.
         decided = listing is None or await listing.service(manifest, revocation_id(subject(payload)))
+        # It could delay an update until the service is revoked, or has another key or end date.
+        if listing is not None and replaces:
+            await listing.require_successor(manifest.service.name, revocation_id(subject(payload)), replaces)
         connection = self._session.connection("owner")
         request = pb.CreateServiceRequest(manifest=envelope, bundle=bundle, replicas=replicas)
         stored = await connection.unary(ServicesStub(connection.channel).Create, request)
@@ -289,6 +302,18 @@ class ServiceMethods:
             stopped=stored.stopped,
             stopped_at=min(stored.stopped_at, LAST_SECOND),
         )
+
+
+def _newest_of(stored: Sequence[ServiceRecord], listed: Sequence[ListedService]) -> ServiceRecord | None:
+    """The version whose key and end date stay. The coordinator could offer a revoked or earlier one instead."""
+    by_id = {_ledger_id(each): each for each in stored}
+    for each in reversed(listed):
+        # A failed update leaves a version that is listed, but not stored. Only its end date is known.
+        if each.not_after != listed[-1].not_after:
+            break
+        if each.id in by_id:
+            return by_id[each.id]
+    return None
 
 
 def _no_service(service: str, more: str = "") -> StateError:
