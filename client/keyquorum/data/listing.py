@@ -211,6 +211,8 @@ class Listing:
         if (owner := header.description.owner) != self._owner.name:
             message = f"data set {header.description.name} is of {owner}, not of {self._owner.name}"
             raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=f"Act for {owner} to grant it.")
+        if self._owner.delegate is not None:
+            raise only_the_teams_key(owner)
         new, ending = ListedGrant.of(grant), list[str]()
 
         def change(value: DataSetValue, reading: Reading) -> DataSetValue:
@@ -487,8 +489,9 @@ class Listing:
                     # The command may be repeated because the end of some grants was not confirmed.
                     if self._fork_could_keep_grants(empty, before, reading):
                         report.require(Needs.DECISION, _WHEN_DECIDED)
-                    # Only the team's key can sign grants.
-                    if not restricts or (self._owner.delegate is not None and before.ids):
+                    # A member cannot sign under an inherited identity.
+                    is_foreign = self._owner.delegate is not None and before.identity != self._owner.owner_identity
+                    if not restricts or (is_foreign and before.ids):
                         await report.unchanged(self._changes, topic, newest, what, restricts=restricts)
                         return
                     # The quorum could be stale, and the coordinator could enter a change that it has withheld.
@@ -526,7 +529,7 @@ class Listing:
 
     async def _sign(self, value: OwnerValue, now: int, replaces: str, last_moment: int) -> bytes:
         roster = self._session.profile.roster
-        if self._owner.delegate is not None and (not isinstance(value, DataSetValue) or value.grants):
+        if self._owner.delegate is not None and not isinstance(value, DataSetValue):
             raise only_the_teams_key(self._owner.name)
         if isinstance(value, DataSetValue):
             value = replace(value, delegate=self._owner.delegate and self._owner.delegate.without_tokens())

@@ -172,7 +172,7 @@ class DataSetValue(OwnerValue):
             if named is not None and self.of(named.content).owner != self.owner:
                 raise RefusedError(Reason.DELEGATION, f"the team's key has used the name {self.name} for another owner")
             # A member could bring back a grant that the owner has signed, and has not listed.
-            if self.grants:
+            if self.grants and set(self.grants) != self._inherited(state):
                 raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
         marks = dict(OwnerValue.effect(self, change, state).marks)
         if not self.digest or (named is not None and named.means != self.digest):

@@ -78,11 +78,20 @@ def teams() -> list[Row]:
     ended, late = replace(bob, not_after=NOW), replace(stored, name="late")
     again = owned(replace(team, delegations=(ended,)), replaces=name_of(emptied).digest)
     early = sign_bulletin(replace(peek_bulletin(again), issued_at=NOW - 60), [identity("alice")])
+    grant = owners.ListedGrant("66" * 16, "carol", NOW, NOW + 60, "", ())
+    shared = replace(stored, name="shared", grants=(grant,))
+    granting = owned(replace(shared, delegate=None))
+    after = name_of(granting).digest
+    longer = replace(shared, grants=(replace(grant, not_after=NOW + 61),))
     return [
         ("a member before the list", owned(stored, "bob"), "DELEGATION", {}),
         ("a list of delegations", listed, "ok", marks),
         ("a stranger poses as the member", owned(posing, "carol"), "DELEGATION", {}),
         ("a member stores data", owned(stored, "bob"), "ok", {stored.topic: DATA}),
+        ("the team grants", granting, "ok", {shared.topic: DATA, owners.granted(ALICE, DATA, "carol"): str(NOW)}),
+        ("a member changes the grant", owned(longer, "bob", replaces=after), "DELEGATION", {}),
+        ("a member moves the grant", owned(replace(shared, digest="77" * 32), "bob", replaces=after), "DELEGATION", {}),
+        ("a member repeats the grant", owned(shared, "bob", replaces=after), "ok", {shared.topic: DATA}),
         ("a data set under another owner's name", owned(inherited), "ok", {inherited.topic: DATA}),
         ("a member removes it", taken, "DELEGATION", {}),
         ("the member leaves", emptied, "ok", {team.topic: "", owners.ended(ALICE, bob.id): ""}),

@@ -140,13 +140,15 @@ def test_a_withheld_push_does_not_get_the_name_later(coordinator, command):
 
 
 @pytest.mark.parametrize("by", ["owner", "member"])
-def test_a_push_warns_if_only_a_stale_quorum_shows_its_name(coordinator, caplog, by):
-    """A member cannot sign a list with grants, so it only asks."""
+def test_a_push_warns_if_only_a_stale_quorum_shows_its_name(coordinator, caplog, monkeypatch, by):
+    """A member cannot sign under an inherited identity, so it only asks."""
+    if by == "member":  # no transfer stands behind its team
+        monkeypatch.setattr(Listing, "_remove_elsewhere", AsyncMock(return_value=False))
     committee, (ahead, *stale) = coordinator.committee, coordinator.names
     owner = (
         committee.owner
         if by == "owner"
-        else SimpleNamespace(name="alice", delegate=object(), owner_identity=committee.owner.identity.public)
+        else SimpleNamespace(name="alice", delegate=object(), owner_identity=Identity.generate().public)
     )
     grant = ListedGrant("0" * 32, "bob", START, START + 3600, "", ())
     value = DataSetValue(**coordinator.who, name="cohort", digest=FIRST, grants=(grant,))

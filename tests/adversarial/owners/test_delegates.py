@@ -1,5 +1,6 @@
 """Real custodians judge members and workloads of the hospital's team, and everyone who poses as one."""
 
+import asyncio
 import hashlib
 import json
 import re
@@ -41,6 +42,7 @@ from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
+from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
 from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
 from tests.support import policies
 from tests.support.ceremonies import refused
@@ -598,6 +600,20 @@ def test_an_issuers_old_key_ends_at_once_and_its_new_key_waits_for_the_review(ow
     own.serves(own.asks(own.workload()))
     enter(own.committee, own.operators_sign("issuers", {}))
     assert "do not list" in own.refuses(own.asks(own.workload()), "TOKEN", "delegate").message
+
+
+def test_a_members_push_voids_a_withheld_removal_and_keeps_the_grants(own):
+    own.delegate(own.person("store"))
+    grant = ListedGrant.of(Grant.peek(own.grant()))
+    value = DataSetValue(**own.who, name=own.header.description.name, digest=own.header.digest, grants=(grant,))
+    assert own.takes(own.hospital.identity, value)
+    members = replace(value, delegate=own.alice.delegate)
+    withheld = owners_change(own.committee, own.alice.identity, replace(members, digest="", grants=()))
+    asyncio.run(Coordinator(own.committee).listing(own.alice).name(own.header))
+    enter(own.committee, withheld)
+    assert DataSetValue.of(own.node.changes.newest(value.topic).content) == members
+    assert not own.takes(own.alice.identity, replace(members, digest="a" * 64))
+    assert not own.takes(own.alice.identity, replace(members, grants=(replace(grant, to="mallory"),)))
 
 
 # -- grants to decrypt -------------------------------------------------------------------------------------------------

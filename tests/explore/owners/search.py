@@ -354,6 +354,9 @@ class Story:
         value = DataSetValue(owner=NAME, identity=public(under), name="cohort", digest="", grants=grants)
         digest = self.mostly(header_of(under, 1).digest, header_of(under, 2).digest, "")
         value = replace(value, digest=digest, delegate=Delegate("member", public("member")))
+        named = self.cluster.changes.newest(value.topic)
+        if named is not None and named.means == digest and set(value.of(named.content).grants) == set(grants):
+            grants = ()  # it only repeats them
         if self.cluster.sign("member", value, self.cluster.now):
             self.require(under in self.teams and under not in self.heirs and not grants, MEMBER, under)
 

@@ -71,7 +71,9 @@ function dataSet(change, state) {
     const allowed = delegation(state, body, owner);
     checkStorer(state, allowed, signer, owner);
     need(!allowed.names.length || allowed.names.includes(body.name), "DELEGATION", "the delegate lacks this name");
-    need(body.grants.length === 0, "DELEGATION", "a delegate cannot grant");
+    const listed = before?.means === body.digest ? before.kept.grants : [];
+    const repeats = added(listed, body.grants).length === 0 && added(body.grants, listed).length === 0;
+    need(body.grants.length === 0 || repeats, "DELEGATION", "a delegate cannot grant");
     need(!before || before.kept.owner === body.owner, "DELEGATION", "the name was used for another owner");
   }
   const ended = dropped(before?.kept.grants, body.grants, owner);
