@@ -237,7 +237,7 @@ class Node:
     def ledger_warnings(self) -> list[str]:
         """Warnings about waiting changes, erasures, rosters, new ledgers and an older disk. Operators see them."""
         found = self.waiting.warnings() + self.consents.warnings() + self.witness.warnings()
-        found += self.rosters.warnings(self.current_until)
+        found += self.reader.rivals.warnings() or self.rosters.warnings(self.current_until)
         return found + (self.decisions.warnings() if self.decisions else [])
 
     def close(self) -> None:
@@ -354,7 +354,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     owners = Owners(config.path(config.owners), partial(require_member, bulletins))
     control = Control(owners, reader.changes, RequestIdentities(config.directory))
     waiting = WaitingPeriods(store, reader, steady, config.waiting_period)
-    _vouch_for_transfers(waiting, control, withdrawn, roster, reader.changes)
+    _vouch_for_transfers(waiting, control, withdrawn, roster, reader.changes, bulletins)
     waiting.words[Notice.KIND] = release_in_words
     gate = Gate(
         config.id,
@@ -471,10 +471,17 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
 
 
 def _vouch_for_transfers(
-    waiting: WaitingPeriods, control: Control, withdrawn: Withdrawn, roster: Roster, changes: Changes
+    waiting: WaitingPeriods,
+    control: Control,
+    withdrawn: Withdrawn,
+    roster: Roster,
+    changes: Changes,
+    bulletins: Bulletins,
 ) -> None:
     def verified(change: Bulletin) -> Transfer:
         found = Transfer.read(change)
+        # The coordinator could let the list of members expire, so that every name looks free.
+        bulletins.find(ADMITTED)
         if found.by_operators:
             # The coordinator could keep the roster that replaces stolen operators' keys out of the ledger.
             # Or it could enter that roster, and collect the words of the custodians that have not installed it.

@@ -149,6 +149,8 @@ class Erasure:
     plan: Sha256
     ordered_by: Annotated[OrderedBy, enum(OrderedBy)]
     ceremony_id: Annotated[str, text("[0-9a-f]{32}")]
+    roster: Sha256
+    """The digest of the plan's roster."""
 
     def __post_init__(self) -> None:
         check_members(self, ERASURE)
@@ -165,7 +167,7 @@ class Erasure:
 
 def erasure_of(plan: CeremonyPlan, state: State) -> Bulletin:
     """The change for a plan to destroy an epoch. Custodians that have read the same notices get the same bytes."""
-    body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id)
+    body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest)
     before = state.newest(body.topic) if plan.ordered_by is OrderedBy.POLICY else None
     last_moment = plan.created_at + PLAN_LIFETIME
     if state.time > last_moment:  # a coordinator has written a false time; that must not prevent erasures for ever
@@ -190,6 +192,10 @@ def judge_erasure(content: bytes, state: State) -> Effect:
     # No custodian loses a seed while another one still refuses.
     change = verify_bulletin(content, ERASURE, everyone, len(everyone), cluster=roster.cluster)
     erasure = Erasure.read(change)
+    # The coordinator could keep the consents until the operators who have ordered it are replaced.
+    if erasure.roster != roster.digest:
+        message = "the erasure was ordered under another roster"
+        raise RefusedError(Reason.ROSTER, message, expected=roster.digest, actual=erasure.roster)
     # An owner's notice came after the consents. Only operators may erase what owners depend on.
     if erasure.ordered_by is OrderedBy.POLICY:
         require_predecessor(change, state.newest(erasure.topic))

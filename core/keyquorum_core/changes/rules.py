@@ -48,7 +48,7 @@ NO_HISTORY: Final = H("keyquorum/v1/change-history").hex()
 WAITING_KINDS: Final = frozenset({transfers.KIND, epochs.EPOCH})
 """The kinds of the leaves whose changes can have a waiting period."""
 WHEN_OVER: Final[dict[str, waiting.Ending]] = {
-    transfers.KIND: transfers.take_effect,
+    transfers.KIND: transfers.end_period,
     owners.Notice.KIND: lambda change, state: owners.Notice.read(change).kept_marks(state),
 }
 """By a change's kind: what it does at the end of its waiting period."""

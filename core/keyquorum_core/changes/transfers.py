@@ -38,6 +38,7 @@ __all__ = [
     "Walk",
     "acceptance_topic",
     "displaced",
+    "end_period",
     "follow",
     "follow_stated",
     "heirs_name",
@@ -405,6 +406,19 @@ def require_accepted(transfer: Bulletin, look_up: Callable[[Topic], InForce | No
     """Raises :class:`StateError` (``STATE``) while the heir has not accepted this transfer."""
     if look_up(acceptance_topic(transfer.digest)) is None:
         raise StateError(Reason.STATE, "the heir must accept it first", actual=transfer.digest)
+
+
+def end_period(change: Bulletin, state: State) -> dict[Topic, str] | None:
+    """As :func:`take_effect`, but None if the transfer's signers could no longer order it."""
+    marks, began = take_effect(change, state), waiting.waiting(change.digest, state)
+    if began is None:
+        return None
+    try:
+        # The coordinator could keep the custodians' words until the operators who have signed are replaced.
+        open_transfer(began.content, roster_in_force(state))
+    except RefusedError:
+        return None
+    return marks
 
 
 def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:

@@ -101,7 +101,7 @@ class Changes:
     def load(self) -> None:
         """Read the newest state from the keystore, also after a transaction has failed."""
         self.history, self.time = self.before(MAX_INTEGER)
-        found = self.newest(ROSTER)
+        found = self.at(ROSTER.tag, MAX_INTEGER)  # never a kept one: all custodians must judge alike
         self.roster = None if found is None else peek_roster(found.content)
 
     # -- what is in force ----------------------------------------------------------------------------------------------

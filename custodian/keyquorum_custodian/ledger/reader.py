@@ -22,6 +22,7 @@ from keyquorum_core.ledger.tiles import MAX_ENTRY
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.rivals import Rivals
 from keyquorum_custodian.ledger.runs import Runs
 from keyquorum_custodian.ledger.witness import Tail, Witness
 
@@ -61,6 +62,7 @@ class Reader:
         self._tree = CompactRange.restore(0, number(read), _split(hashes))
         self.changes = Changes(keystore, self._log, cluster_id)
         self.changes.decided_size = number(decided)
+        self.rivals = Rivals(keystore, self.changes)
         self._since = number(since)
         self._opened_at = now
         self._replaced_at = "", 0
@@ -104,9 +106,11 @@ class Reader:
             self._tell()
 
     def require_complete(self) -> None:
-        """If the ledger decides, raises ``LEDGER_UNWITNESSED`` unless every accepted leaf was read, and
-        ``LEDGER_ROLLBACK`` for a new log that waits for this custodian's admin."""
+        """If the ledger decides, raises ``LEDGER_UNWITNESSED`` unless every accepted leaf was read, ``ROSTER`` for
+        two rosters of one version, and ``LEDGER_ROLLBACK`` for a new log that waits for this custodian's admin."""
         self.apply_read()
+        # The ledger's roster could withdraw what the installed one trusts.
+        self.rivals.require_none()
         # An unread leaf could be a revocation.
         if self.changes.cluster_id and self.read < self._witness.size:
             raise RefusedError(
@@ -228,6 +232,9 @@ class Reader:
                 content = content_of(change.content_sha256)
                 # Without the content or the cluster's id, this custodian could judge otherwise than the others.
                 if content is None or not self.changes.cluster_id:
+                    return index - first
+                # Once it is decided, no log could have the installed roster any more.
+                if self.rivals.stops_at(change, content):  # check
                     return index - first
                 self.changes.apply(index, change, content)
         return len(leaves)

@@ -54,9 +54,10 @@ def obstacle(node: Node) -> str:
     problem = node.keystore.problem
     if problem is not None:
         return _words(problem)
-    if (needed := node.changes.needed_roster()) is not None and int(node.clock()) > node.current_until:
-        return f"its admin has not accepted roster {needed.version} in time"
     try:
+        node.reader.rivals.require_none()
+        if (needed := node.changes.needed_roster()) is not None and int(node.clock()) > node.current_until:
+            return f"its admin has not accepted roster {needed.version} in time"
         node.gate.require_ready()
     except KeyquorumError as error:
         return _words(error)

@@ -55,9 +55,11 @@ def notice(number: int) -> bytes:
     return owned(Notice(owner="alice", identity=ALICE, notice=said))
 
 
-def erasure(epoch: int, by: OrderedBy, signers: tuple[str, ...] = EVERYONE, **members: Any) -> bytes:
+def erasure(
+    epoch: int, by: OrderedBy, signers: tuple[str, ...] = EVERYONE, roster: str = FIRST.digest, **members: Any
+) -> bytes:
     body, end = (
-        write_members(Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"))),
+        write_members(Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster)),
         NOW + 8 * 86400,
     )
     members = {"cluster_id": FIRST.digest, "last_moment": end, **members}
@@ -128,6 +130,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ("a notice", registered, "ok", {epoch: ""}),
         ("consents from before the notice", erasure(4, policy), "ROLLBACK", {}),
         ("a consent is missing", erasure(4, policy, EVERYONE[1:], replaces=noticed), "SIGNATURE_MISSING", {}),
+        ("consents under an earlier roster", erasure(4, OrderedBy.OPERATORS, roster=FIRST.previous), "ROSTER", {}),
         ("a late erasure", erasure(4, policy, replaces=noticed, last_moment=NOW - 1), "EXPIRED", {}),
         (
             "an erasure that operators ordered",

@@ -11,7 +11,7 @@ from keyquorum_core.changes.transfers import Acceptance, Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.datasets.deletion import DATA_SET, JOB, Deletion
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster import Operator, sign_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
 from scripts.vectors.vector_files import NOW, Vector, b64, identity, write
 
@@ -116,6 +116,19 @@ def _one_name() -> list[_Row]:
     ]
 
 
+def _replaced_operators() -> list[_Row]:
+    value, (a, b, *_) = replace(_offer("gina", "gina", "bob", "bob"), by_operators=True), FIRST.custodians
+    ordered, operators = transfer(value, "ann"), (Operator("per", identity("per").public),)
+    later = replace(FIRST, version=3, previous=FIRST.digest, first_roster=FIRST.digest, operators=operators)
+    return [
+        ("an operator's last order", ordered, "ok", {value.topic: "", _mark(ordered): f"waiting {BOB.fingerprint}"}),
+        _accepts("the last order: accepted", ordered),
+        _counts("the last order: counted once", ordered, a.id, {}),
+        ("the operator is replaced", sign_roster(later, [identity("ann"), identity("per")]), "ok", {ROSTER: "3"}),
+        _counts("the last order: cancelled", ordered, b.id, {_mark(ordered): "cancelled"}),
+    ]
+
+
 def _heirs_lists(data: owners.DataSetValue) -> list[_Row]:
     grant = owners.ListedGrant("ab" * 16, "carol", NOW, NOW + 60, "", ())
     first = owned(data, "bob", last_moment=NOW)
@@ -210,6 +223,7 @@ def ledger() -> list[_Row]:
             {Topic("members"): "1", standing.renamed("alice"): "bb" * 32},
         ),
         *_one_name(),
+        *_replaced_operators(),
     ]
 
 

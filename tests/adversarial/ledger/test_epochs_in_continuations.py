@@ -51,9 +51,9 @@ def shown(committee, certificate):
     return keys._as_stated(found, statements, profile)[0].state
 
 
-def continue_with(committee, changes):
+def continue_with(committee, changes, *, entered=True):
     """Continue the log with only these changes. Every admin who is asked approves."""
-    continue_log(committee, committee.ledger.checkpoint().checkpoint, changes)
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, changes, entered=entered)
     vouch(committee)
     for node in committee.nodes.values():
         if asked(node, "continuation"):
@@ -212,8 +212,8 @@ def test_consents_from_before_a_notice_that_was_left_out_erase_nothing_that_it_k
     if place == "before the new roster":
         continue_with(due, [*changes, max(old.contents)])
     else:
-        continue_with(due, changes)
-        enter(due, erasure)
+        continue_with(due, changes, entered=False)
+        enter(due, erasure, due.roster_envelope)
     assert is_valid(due, erasure)
     state = "destroyed" if change == DEREGISTER else "retired"
     assert {epochs(due, name)[0] for name in due.ids} == {(1, state)}
@@ -245,14 +245,17 @@ def test_consents_from_before_a_notice_erase_nothing_if_the_notices_change_place
         erasure = merge(list(by_policy(due).propose().consents.values()))
     enter(due, registration := notice(due))
     *changes, first, second = due.ledger.contents
+    withheld = []  # a later roster would make the erasure void
     if how == "in a new log":
-        continue_with(due, [*changes, second, first])
+        continue_with(due, [*changes, second, first], entered=False)
     else:
-        continue_with(due, changes)
+        continue_with(due, changes, entered=False)
+        withheld.append(due.roster_envelope)
         enter(due, registration, release)
-        continue_with(due, due.ledger.contents)
-    assert due.nodes["ch-1"].ledger_warnings() == []
-    enter(due, erasure)
+        continue_with(due, due.ledger.contents, entered=False)
+    lacking = f"the ledger lacks roster {due.roster.version}, so the voters of the earlier one decide"
+    assert due.nodes["ch-1"].ledger_warnings() == [lacking]
+    enter(due, erasure, *withheld, due.roster_envelope)
     assert is_valid(due, erasure)
     assert {epochs(due, name)[0] for name in due.ids} == {(1, "retired")}
     assert shown(due, certificate_of(due, "key-1", 1)[1]) == "retired"

@@ -23,6 +23,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service, revocation_id
+from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import Operator, sign_roster
 from keyquorum_core.release.key_request import peek_request
@@ -694,3 +695,25 @@ def test_a_roster_that_is_not_installed_stops_the_transfer_of_operators_who_have
     enter(scene.committee, with_other_operators(scene.committee, how))
     scene.passes(PERIOD)
     assert bool(scene.offers()) == (how == "enough")
+
+
+@pytest.mark.parametrize("how", ["replaced", "too few", "enough"])
+@pytest.mark.parametrize("by_operators", [True, False])
+def test_withheld_words_end_no_transfer_of_operators_who_have_lost_the_power(scene, how, by_operators):
+    scene.announce(by_operators=by_operators)
+    scene.passes(PERIOD)
+    withheld = scene.offers()
+    enter(scene.committee, with_other_operators(scene.committee, how))
+    scene.passes(2 * 86400)
+    enter(scene.committee, *withheld)
+    assert scene.node.control.is_retired(scene.hospital.identity.public) == (how == "enough" or not by_operators)
+    assert not scene.node.waiting.warnings()
+
+
+def test_a_list_of_members_that_has_expired_does_not_show_that_an_owner_is_gone(scene):
+    decoy = replace(scene.member("aa"), identity=Identity.generate())
+    scene.announce(decoy, by_operators=True, name="dora")
+    scene.passes(scene.node.bulletins.get(ADMITTED).expires_at - scene.committee.clock.now)
+    assert not scene.offers()
+    scene.passes(PERIOD)
+    assert not scene.offers()

@@ -1,6 +1,7 @@
 """Waiting periods that span rosters, and rosters that wait for a custodian's admin."""
 
 import asyncio
+import shutil
 from dataclasses import replace
 
 import pytest
@@ -8,7 +9,7 @@ from prometheus_client import CollectorRegistry
 
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
-from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
@@ -26,12 +27,14 @@ from tests.adversarial.custodians.test_notices_read_again import SLOTS, keeping,
 from tests.adversarial.ledger import test_documents_in_ledger as documents
 from tests.adversarial.promises import test_epochs_in_the_ledger as epochs
 from tests.support.ceremonies import Destroy, Make, Rebuild, refused
+from tests.support.custodian import new_roster
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import (
     DAY,
     add_witness,
     approve,
+    continue_log,
     enter_offers,
     knowing_decided,
     next_roster,
@@ -39,6 +42,7 @@ from tests.support.scenes.transitions import (
     successor,
     vouch,
     with_other_operators,
+    withhold_decisions,
 )
 from tests.support.vendors.vendor_services import appoint
 
@@ -99,6 +103,22 @@ def test_an_operator_who_has_lost_the_power_gets_no_consent_to_an_erasure(commit
     decide(committee, with_other_operators(committee, how))
     refused(Reason.ROSTER, destroy.propose_one, "ch-1")
     assert not committee.nodes["ch-1"].ceremonies.approvals.pending()
+
+
+@lost_power
+@pytest.mark.parametrize("last", ["before the roster", "when cut off for days"])
+def test_consents_under_an_earlier_roster_erase_nothing(five, how, last):
+    *others, late = five.ids
+    destroy = Destroy(five, "key-1", 1).approve()
+    for name in five.ids if last == "before the roster" else others:
+        destroy.propose_one(name)
+    five.ledger.enter(roster := with_other_operators(five, how))
+    vouch(five, others)
+    assert knowing_decided(five, roster) == set(others)
+    five.clock.now += 3 * DAY
+    consents = destroy.consents | {late: five.nodes[late].ceremonies.propose(destroy.envelope).statement}
+    enter(five, merge(list(consents.values())))
+    assert [epochs.epochs(five, name) for name in five.ids] == [[(1, "active")]] * 5
 
 
 def test_a_roster_in_the_ledger_stops_running_ceremonies(committee):
@@ -253,3 +273,87 @@ def test_the_calendar_has_the_earlier_end_of_a_waiting_roster(five):
     decide(five, successor(five, expires_at=end))
     assert [each.at for each in ends(five.nodes["ch-1"]) if "roster" in each.what] == [end]
     assert Judge(five.nodes["ch-1"]).any_key().until == end
+
+
+# -- two rosters of one version ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("in_ledger", "installed"), [(1, 1), (1, 3), (2, 1)])
+@pytest.mark.parametrize("read", ["before", "after"])
+def test_no_custodian_serves_beside_a_rival_of_its_roster(five, in_ledger, installed, read):
+    roster = peek_roster(WITHDRAWING["identity"](five))
+    for _ in range(in_ledger):
+        five.ledger.enter(sign_roster(roster, [five.operator.identity]))
+        roster = replace(roster, version=roster.version + 1, previous=roster.digest)
+    if read == "before":
+        vouch(five)
+    for _ in range(installed):
+        next_roster(five, entered=False)
+    five.clock.now += 2 * DAY
+    refusals = vouch(five)
+    assert not serving(five)
+    assert [each.reason for each in refusals.values()] == [Reason.ROSTER] * 5
+    assert any("two rosters" in each for each in five.nodes["ch-1"].ledger_warnings())
+    assert "two rosters" in obstacle(five.nodes["ch-1"])
+
+
+def test_a_void_rival_stops_no_custodian(committee):
+    rival = with_other_operators(committee, "replaced")
+    committee.ledger.enter(sign_roster(peek_roster(rival), [Identity.generate()]))
+    next_roster(committee, entered=False)
+    assert not vouch(committee)
+    enter(committee, committee.roster_envelope, rival)
+    committee.clock.now += 2 * DAY
+    assert not vouch(committee)
+    assert serving(committee) == set(committee.ids)
+
+
+def test_a_continuation_leaves_out_a_rival_that_came_after_the_installation(committee):
+    rival, changes = with_other_operators(committee, "enough"), sorted(committee.ledger.contents)
+    next_roster(committee, entered=False)
+    installed = committee.roster_envelope
+    committee.ledger.enter(rival)
+    vouch(committee)
+    assert not knowing_decided(committee, rival)
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, changes, entered=False)
+    for roster in (installed, committee.roster_envelope):
+        committee.ledger.enter(roster)
+    vouch(committee)
+    for node in committee.nodes.values():
+        approve(node, "continuation")
+    committee.clock.now += 2 * DAY
+    assert not vouch(committee)
+    assert serving(committee) == knowing_decided(committee, committee.roster_envelope) == set(committee.ids)
+
+
+def test_the_others_replace_a_custodian_that_has_installed_a_rival(committee):
+    rival, (*others, deceived) = with_other_operators(committee, "enough"), committee.ids
+    committee.close()
+    install(read_next(committee.directory(deceived), rival))
+    node = committee.open(deceived, shown=False)
+    new_roster(committee)
+    committee.ledger.enter(committee.roster_envelope)
+    for name in others:
+        committee.open(name, shown=False)
+    assert (node.roster, set(vouch(committee))) == (peek_roster(rival), {deceived})
+    committee.close()
+    shutil.rmtree(committee.directory(deceived))
+    next_roster(committee, replace=deceived)
+    vouch(committee)
+    for name in others:
+        approve(committee.nodes[name], "lost-custodian")
+    committee.clock.now += 2 * DAY
+    vouch(committee)
+    assert serving(committee) == set(committee.ids)
+
+
+def test_a_failed_write_does_not_make_a_kept_roster_the_ledgers(committee):
+    changes = sorted(committee.ledger.contents)
+    withhold_decisions(committee)
+    enter(committee, with_other_operators(committee, "enough"))
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, changes)
+    vouch(committee)
+    approve(node := committee.nodes["ch-1"], "continuation")
+    vouch(committee)
+    node.changes.load()
+    assert node.changes.roster == committee.roster

@@ -278,7 +278,7 @@ def _certificates() -> Family:
 
 
 def _erasures() -> Family:
-    erasure = Erasure("demo", 1, "ab" * 32, OrderedBy.OPERATORS, ceremony("erase"))
+    erasure = Erasure("demo", 1, "ab" * 32, OrderedBy.OPERATORS, ceremony("erase"), FIRST.digest)
     notice = DataNotice("demo", "demo", 1, "alice", 1000 * NOW, REGISTER, ("ab" * 32,))
     acts = {
         "notice": Act(owned(owners.Notice(**OF_ALICE, notice=notice))),

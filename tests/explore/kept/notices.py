@@ -20,6 +20,7 @@ from keyquorum_core.encoding.members import write_members
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
 from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.trust.data_notices import DataNotices, needing
+from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.cluster.make_epoch_vectors import EVERYONE, ceremony
 from scripts.vectors.vector_files import NOW
 from tests.explore.kept.custodian import Custodian
@@ -38,7 +39,7 @@ def _notice(change: str, ahead: int = 0) -> bytes:
 @cache
 def _changes() -> dict[str, bytes]:
     made = {DEREGISTER: _notice(DEREGISTER, ahead=100), REGISTER: _notice(REGISTER), POSTPONE: _notice(POSTPONE)}
-    erasure = Erasure("demo", 1, "ab" * 32, OrderedBy.POLICY, ceremony("erase"))
+    erasure = Erasure("demo", 1, "ab" * 32, OrderedBy.POLICY, ceremony("erase"), FIRST.digest)
     sign = signed(ERASURE, write_members(erasure), erasure.topic, *EVERYONE)
     release = _Before(name_of(made[DEREGISTER]).digest)
     return made | {ERASURE: sign(lambda _: release, NOW)}

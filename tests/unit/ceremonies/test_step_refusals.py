@@ -74,7 +74,9 @@ def change_disk(committee, statement, name="ch-1"):
 
 def destroy_here(committee):
     """Erase epoch 1 at ch-1, as the ledger does."""
-    Destroying(steps(committee)._seat).carry_out(Erasure("key-1", 1, DIGEST, OrderedBy.OPERATORS, new_ceremony_id()))
+    Destroying(steps(committee)._seat).carry_out(
+        Erasure("key-1", 1, DIGEST, OrderedBy.OPERATORS, new_ceremony_id(), DIGEST)
+    )
 
 
 def lose_here(committee):

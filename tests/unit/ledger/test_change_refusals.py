@@ -87,7 +87,7 @@ def test_a_document_is_read_only_as_what_it_is():
     ("valid", "fault"),
     [
         (Cancellation(ID), {"ceremony_id": "short"}),
-        (Erasure("demo", 1, DIGEST, OrderedBy.POLICY, ID), {"epoch": 0}),
+        (Erasure("demo", 1, DIGEST, OrderedBy.POLICY, ID, DIGEST), {"epoch": 0}),
         (RevocationList("ch-1", NOW, ()), {"revoked": ("no owner",)}),
         (WITHDRAWAL, {"ends": ("short",)}),
         (owners.ListedGrant(ID, "bob", NOW, NOW, "", ()), {"to": "Not a name"}),

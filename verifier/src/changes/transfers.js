@@ -1,7 +1,7 @@
 // How an owner's name passes to an heir (transfer.md).
 import * as is from "../encoding/shapes.js";
 import { KiB, parseIdentity, signedBy } from "../encoding/signatures.js";
-import { need } from "../refusal.js";
+import { need, Refusal } from "../refusal.js";
 import { signedByOperators } from "./cluster.js";
 import { mark } from "./state.js";
 
@@ -29,7 +29,7 @@ function transfer(change, state) {
   if (heir === "") return { free: true, timeless: true, marks };
   need(!state.isRevoked(heir), "REVOKED", "the heir is revoked");
   need(!state.heirOf(heir), "UNKNOWN_OWNER", "the heir is retired");
-  const step = { ...body, fingerprint };
+  const step = { ...body, fingerprint, order: body.by_operators ? change : null };
   need(keepsNames(step, state), "UNKNOWN_OWNER", "an identity has inherited under another name");
   const owners = body.by_operators ? [heir] : [heir, fingerprint];
   marks.push(mark("waiting", change.digest, null, `waiting ${owners.join(" ")}`, step));
@@ -57,6 +57,8 @@ export function endOfTransfer(state, digest) {
   if (state.heirOf(step.heir_fingerprint) || !keepsNames(step, state) || (step.heir !== step.owner && passedOn)) {
     return [mark("waiting", digest, null, "cancelled")];
   }
+  // The coordinator could keep the custodians' words until the operators who have signed are replaced.
+  if (step.order && !isStillOrdered(step.order, state)) return [mark("waiting", digest, null, "cancelled")];
   const means = [step.owner, step.heir, step.heir_fingerprint, step.by_operators ? "operators" : "owner"].join(" ");
   const marks = [mark("waiting", digest, null, "over"), mark("retired", step.fingerprint, null, means)];
   marks.push(mark("heir", step.heir_fingerprint, null, step.heir));
@@ -68,6 +70,17 @@ export function endOfTransfer(state, digest) {
   }
   if (step.by_operators) marks.push(mark("recovered", step.owner));
   return marks;
+}
+
+/** Whether the operators of the newest roster have signed this transfer. */
+function isStillOrdered(change, state) {
+  try {
+    signedByOperators(change, state);
+    return true;
+  } catch (error) {
+    if (!(error instanceof Refusal)) throw error;
+    return false;
+  }
 }
 
 /** Whether neither identity of a transfer has inherited under another name. */

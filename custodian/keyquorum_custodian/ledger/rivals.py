@@ -1,0 +1,78 @@
+"""Stops a custodian whose ledger and folder have two rosters of one version (docs/spec/roster.md).
+
+All other checks compare only the versions of rosters, so they would not see what the ledger's roster withdraws.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Final
+
+from keyquorum_core.changes.rules import judge
+from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.leaves.types import Change
+from keyquorum_core.operators.roster import Roster
+from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.ledger.changes import Changes
+
+__all__ = ["Rivals"]
+
+_PROBLEM: Final = "two rosters of one version were signed: the ledger has one, and this custodian installed the other"
+_NEXT_STEP: Final = 'Tell the operators; see "Two rosters of one version" in docs/guides/operator/rosters.md.'
+
+
+class Rivals:
+    """Compares the ledger's rosters with the installed one and its predecessors. Methods raise ``STORAGE``."""
+
+    def __init__(self, keystore: Keystore, changes: Changes) -> None:
+        self._keystore = keystore
+        self._changes = changes
+        self._is_next = False
+
+    def stops_at(self, leaf: Change, content: bytes) -> bool:
+        """Whether the next change is a rival. It stays unread and uncosigned, so a continuation can leave it out."""
+        if leaf.kind != ROSTER.kind:
+            return False
+        try:
+            effect = judge(leaf, content, self._changes)
+        except KeyquorumError as error:
+            if error.reason is Reason.STORAGE:
+                raise
+            return False
+        self._is_next = self._is_rival(int(effect.means), effect.digest)
+        return self._is_next
+
+    def require_none(self) -> None:
+        """Raises :class:`RefusedError` (``ROSTER``)."""
+        # The coordinator could have a renewal installed in place of the roster that removes stolen keys.
+        if self._is_found():
+            raise RefusedError(Reason.ROSTER, _PROBLEM, next_step=_NEXT_STEP)
+
+    def warnings(self) -> list[str]:
+        return [f"{_PROBLEM}. It cosigns and releases nothing. {_NEXT_STEP}"] if self._is_found() else []
+
+    def _is_found(self) -> bool:
+        if self._is_next:
+            return True
+        # It can have read the rival before the installation.
+        newest, installed = self._changes.roster, self._changes.installed
+        if newest is None or installed is None or newest.digest == installed.digest:
+            return False
+        if newest.version > installed.version:
+            return self._changes.index_of(installed.digest) is None
+        return self._is_rival(newest.version, newest.digest)
+
+    def _is_rival(self, version: int, digest: str) -> bool:
+        # A newcomer lacks the earlier rosters. It serves only once the ledger has its own.
+        return version in self._own and self._own[version] != digest
+
+    @cached_property
+    def _own(self) -> dict[int, str]:
+        """The digests of the installed roster and its known predecessors, by version."""
+        roster, digests = self._changes.installed, dict[int, str]()
+        while roster is not None:
+            digests |= {roster.version: roster.digest, roster.version - 1: roster.previous}
+            payload = self._keystore.roster_payload(roster.previous)
+            roster = None if payload is None else Roster.parse(payload)
+        return digests
