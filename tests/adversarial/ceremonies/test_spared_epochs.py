@@ -8,9 +8,11 @@ from unittest.mock import AsyncMock, Mock
 
 from keyquorum_coordinator.ceremonies.driver import Driver
 from keyquorum_coordinator.config import load_config
+from keyquorum_coordinator.ledger.changes import Changes as CoordinatorChanges
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_custodian.ledger.changes import Changes
@@ -63,7 +65,7 @@ async def resumed_until_cancelled(scene):
     return ""
 
 
-async def lose_a_notice(scene, monkeypatch, backup):
+async def lose_a_notice(scene, monkeypatch, backup, erasure):
     """The coordinator returns to a backup from before an owner's notice, and continues the log without it."""
     committee, config, owner = scene.committee, scene.running.config, scene.committee.owner.identity
     await scene.running.stop()
@@ -85,6 +87,14 @@ async def lose_a_notice(scene, monkeypatch, backup):
     leaves = Changes.leaves
     monkeypatch.setattr(Changes, "leaves", lambda *asked: [each for each in leaves(*asked) if b'"epoch"' not in each])
     monkeypatch.setattr(Kept, "_offers", lambda _: [])
+    append = CoordinatorChanges.append
+
+    async def erasure_first(self, content, **how):
+        if name_of(content).digest == committee.roster.digest:  # after the new roster, the erasure would be void
+            await append(self, erasure)
+        await append(self, content, **how)
+
+    monkeypatch.setattr(CoordinatorChanges, "append", erasure_first)
     await next_roster(scene, log_key=made.keys)
 
 
@@ -96,8 +106,8 @@ async def test_operators_destroy_an_epoch_whose_scheduled_erasure_was_not_carrie
         with monkeypatch.context() as patch:
             patch.setattr(Driver, "decide", decide := AsyncMock(side_effect=DOWN))
             await fails(Reason.STORAGE, follow(scene, plan))
-            await lose_a_notice(scene, monkeypatch, tmp_path / "backup")
-            assert await settled(scene, decide.call_args.args[0])
+            await lose_a_notice(scene, monkeypatch, tmp_path / "backup", erasure := decide.call_args.args[0])
+            assert await settled(scene, erasure)
         assert "notice in a lost ledger" in await resumed_until_cancelled(scene)
         async with connect(scene) as client:
             assert (await client.key("key-1", 1)).state == "retired"
