@@ -50,6 +50,7 @@ from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.rivals import require_no_decided_rival
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore
 from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
@@ -538,6 +539,7 @@ def _accept_roster(config: CustodianConfig, roster: Roster, envelope: bytes, sto
         if not parts or path.exists():  # it has signatures that roster.json lacks: those of operators who left
             parts.append(read_bytes(path, f"version {number} of the roster", 16 << 20))
         current = open_successor(merge(parts, "roster", max_bytes=2 * MAX_ROSTER), current)
+        require_no_decided_rival(store, current)
         store.keep_roster(current.digest, current.version, current.payload())
 
 

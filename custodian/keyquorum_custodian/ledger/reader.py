@@ -174,6 +174,9 @@ class Reader:
 
     def settle(self) -> None:
         """Note how many leaves are decided now. Raises ``STORAGE``."""
+        # With cosignatures from before the installation, the coordinator could make a rival final.
+        if self.rivals.is_found():  # check
+            return
         decided = before = self.decided
         if self.transitions is not None:
             decided = self.transitions.decided(self.read, self._witness.size)

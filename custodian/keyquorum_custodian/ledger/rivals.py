@@ -16,10 +16,27 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 
-__all__ = ["Rivals"]
+__all__ = ["Rivals", "require_no_decided_rival"]
 
 _PROBLEM: Final = "two rosters of one version were signed: the ledger has one, and this custodian installed the other"
 _NEXT_STEP: Final = 'Tell the operators; see "Two rosters of one version" in docs/guides/operator/rosters.md.'
+_DECIDED: Final = """
+SELECT digest FROM ledger_reading CROSS JOIN change_topics USING (log) JOIN changes USING (log, leaf_index)
+WHERE tag = ? AND means = ? AND leaf_index < decided AND digest <> ?
+"""
+
+
+def require_no_decided_rival(keystore: Keystore, roster: Roster) -> None:
+    """Call this before a roster is stored as used. Raises :class:`RefusedError` (``ROSTER``), and ``STORAGE``."""
+    # The custodian could never go back, and no continuation can leave out a decided roster.
+    if found := keystore.select(_DECIDED, ROSTER.tag, str(roster.version), roster.digest):
+        raise RefusedError(
+            Reason.ROSTER,
+            f"the ledger has decided another roster of version {roster.version} than the one in this folder",
+            expected=str(found[0][0]),
+            actual=roster.digest,
+            next_step=_NEXT_STEP,
+        )
 
 
 class Rivals:
@@ -46,13 +63,13 @@ class Rivals:
     def require_none(self) -> None:
         """Raises :class:`RefusedError` (``ROSTER``)."""
         # The coordinator could have a renewal installed in place of the roster that removes stolen keys.
-        if self._is_found():
+        if self.is_found():
             raise RefusedError(Reason.ROSTER, _PROBLEM, next_step=_NEXT_STEP)
 
     def warnings(self) -> list[str]:
-        return [f"{_PROBLEM}. It cosigns and releases nothing. {_NEXT_STEP}"] if self._is_found() else []
+        return [f"{_PROBLEM}. It cosigns and releases nothing. {_NEXT_STEP}"] if self.is_found() else []
 
-    def _is_found(self) -> bool:
+    def is_found(self) -> bool:
         if self._is_next:
             return True
         # It can have read the rival before the installation.

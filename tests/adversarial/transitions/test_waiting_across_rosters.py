@@ -12,6 +12,7 @@ from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
+from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_core.times import moment
@@ -286,6 +287,7 @@ def test_no_custodian_serves_beside_a_rival_of_its_roster(five, in_ledger, insta
         five.ledger.enter(sign_roster(roster, [five.operator.identity]))
         roster = replace(roster, version=roster.version + 1, previous=roster.digest)
     if read == "before":
+        withhold_decisions(five)
         vouch(five)
     for _ in range(installed):
         next_roster(five, entered=False)
@@ -308,12 +310,31 @@ def test_a_void_rival_stops_no_custodian(committee):
     assert serving(committee) == set(committee.ids)
 
 
-def test_a_continuation_leaves_out_a_rival_that_came_after_the_installation(committee):
+@pytest.mark.parametrize("log", ["the same", "another"])
+def test_a_rival_of_a_decided_roster_is_refused_and_the_decided_one_still_works(committee, log):
+    decide(committee, decided := successor(committee, expires_at=committee.roster.expires_at + DAY))
+    committee.close()
+    new_roster(committee, log_key=LogSigner.generate("demo/other").keys if log == "another" else None)
+    for name in committee.ids:
+        with pytest.raises(RefusedError, match="has decided another roster"):
+            committee.open(name, shown=False)
+        (committee.directory(name) / "roster.json").write_bytes(decided)
+        assert committee.open(name, shown=False).roster == peek_roster(decided)
+    committee.clock.now += 2 * DAY
+    assert not vouch(committee)
+    assert serving(committee) == set(committee.ids)
+
+
+@pytest.mark.parametrize("read", ["before", "after"])
+def test_a_continuation_leaves_out_a_rival_that_was_undecided_at_the_installation(committee, read):
     rival, changes = with_other_operators(committee, "enough"), sorted(committee.ledger.contents)
+    committee.ledger.enter(rival)
+    if read == "before":
+        withhold_decisions(committee)
+        vouch(committee)
     next_roster(committee, entered=False)
     installed = committee.roster_envelope
-    committee.ledger.enter(rival)
-    vouch(committee)
+    vouch(committee, keys=committee.ids if read == "before" else ())
     assert not knowing_decided(committee, rival)
     continue_log(committee, committee.ledger.checkpoint().checkpoint, changes, entered=False)
     for roster in (installed, committee.roster_envelope):
