@@ -8,7 +8,6 @@ import secrets
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from itertools import takewhile
 from typing import Final, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading
@@ -40,6 +39,7 @@ from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.legacy.revocation_lists import COVERED, revoked
 
 __all__ = ["Listing", "require_meant", "revocation_report"]
 
@@ -250,8 +250,10 @@ class Listing:
 
     # -- services ------------------------------------------------------------------------------------------------------
 
-    async def service(self, manifest: Manifest, service_id: str) -> bool:
-        """List a service beside the others of its name. Returns whether it is decided."""
+    async def service(self, manifest: Manifest, service_id: str, follows: Collection[str] = ()) -> bool:
+        """List a service beside the others of its name. Returns whether it is decided.
+
+        Those in ``follows`` stay listed after their date, so that only another command can have ended them."""
         name = manifest.service.name
         mark, what = withdrawn(self._owner.identity.public, name), f"service {name}"
 
@@ -266,7 +268,8 @@ class Listing:
                 return value
             # It is later than the last withdrawal, also within one second or with another machine's clock.
             new = ListedService(service_id, max(manifest.issued_at, until + 1), manifest.not_after)
-            kept = [each for each in self._in_date(value.services) if each.issued_at > until]
+            staying = {each.id for each in self._in_date(value.services)}.union(follows)
+            kept = [each for each in value.services if each.id in staying and each.issued_at > until]
             return replace(value, services=_with(kept, new, "services"))
 
         with _report() as report:
@@ -292,13 +295,28 @@ class Listing:
         marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
         return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
 
-    async def require_successor(self, name: str, new_id: str, seen: Sequence[ListedService]) -> None:
-        """Check that a listed version follows the newest of ``seen``. Otherwise withdraw it, and raise ``REVOKED``."""
-        listed, now = await self.services(name), self._session.clock()
-        before = list(takewhile(lambda each: each.id != new_id, listed))
+    async def counts_unlisted(self, name: str, service_id: str) -> bool:
+        """Whether this can be a service of release 0.2 that nothing has revoked or replaced."""
+        marks = [revoked(self._owner.name, service_id)]
+        for identity in (*await self._inherited(), self._owner.identity.public):
+            marks += [ended(identity, service_id), withdrawn(identity, name)]
+        statements = (await self._changes.read([COVERED, *marks])).statements
+        # The cluster has never run that release, or the ledger still lacks its revocations.
+        if not statements.newest(COVERED).digest:
+            return False
+        return not any(statements.newest(each).digest for each in marks)
+
+    async def require_successor(self, name: str, new_id: str, follows: Collection[str]) -> None:
+        """Check that a listed version follows exactly these, and that none has ended.
+
+        Otherwise withdraw it, and raise ``REVOKED``."""
+        listed = [each.id for each in await self.services(name)]
         # A list without the new version could be a stale quorum's.
-        if len(before) < len(listed) and _last_in_date(before, now) == _last_in_date(seen, now):
-            return
+        if new_id in listed:
+            before = set(listed[: listed.index(new_id)])
+            before |= {each for each in set(follows) - before if await self.counts_unlisted(name, each)}
+            if before == set(follows):
+                return
         # This only tidies the list: no one has the new version's manifest.
         with suppress(KeyquorumError), _report() as report:
             await self.end(report, [new_id], f"the new version of service {name}")
@@ -549,10 +567,6 @@ def _for_other_name(before: _Value, empty: _Value, reading: Reading) -> _Value:
         message = f"you already use the name {before.topic.name} as {before.owner}"
         raise StateError(Reason.EXISTS, message, next_step="Choose another name.")
     return empty
-
-
-def _last_in_date(services: Sequence[ListedService], now: float) -> ListedService | None:
-    return next((each for each in reversed(services) if each.not_after > now), None)
 
 
 def _removed(value: DataSetValue) -> DataSetValue:

@@ -5,11 +5,12 @@ import hashlib
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum.cluster.changes import Changes
+from keyquorum.data.listing import Listing
 from keyquorum.data.methods import DataMethods
 from keyquorum.jobs.services.methods import ServiceMethods
 from keyquorum_core.changes.cancellations import ceremony_topic
@@ -225,6 +226,47 @@ def test_a_delayed_update_does_not_bring_back_a_revoked_service(me, monkeypatch,
     refused(Reason.REVOKED, me.client.service_update, folder)
     assert not active(me)
     refused(Reason.NOT_FOUND, me.client.service_update, folder)
+
+
+@pytest.mark.parametrize("by", ["name", "id", "no one"])
+def test_an_update_renews_an_expired_service_unless_it_is_revoked_meanwhile(me, monkeypatch, by):
+    folder, honest = describe(me.path(), me.name), Listing.service
+    with monkeypatch.context() as patch:
+        patch.setattr(Listing, "service", lambda own, new, *more: honest(own, expired(new), *more))
+        first = me.client.service_create(folder, key=KEY, until="1h")
+    update = partial(me.client.service_update, folder, until="2h")
+    if by == "no one":
+        assert [update().id] == [each.id for each in active(me)]
+        return
+    meanwhile(monkeypatch, lambda: me.client.service_revoke(getattr(first, by)))
+    refused(Reason.REVOKED, update)
+    assert not active(me)
+
+
+def expired(manifest):
+    return Mock(service=manifest.service, issued_at=manifest.issued_at, not_after=manifest.issued_at)
+
+
+@pytest.mark.parametrize("by", ["name", "id"])
+@pytest.mark.parametrize("repeated", [False, True], ids=["at once", "after a stopped update"])
+def test_an_update_follows_no_revoked_version_that_is_shown_as_active(me, monkeypatch, by, repeated):
+    folder = describe(me.path(), me.name)
+    first = me.client.service_create(folder, key=KEY, until="1h")
+    update = partial(me.client.service_update, folder, key=KEY, until="1h")
+
+    def revoke():
+        me.client.service_revoke(getattr(first, by))
+        monkeypatch.setattr(Listing, "end", AsyncMock())  # the entry of a stopped update stays in the list
+
+    if repeated:
+        meanwhile(monkeypatch, revoke)
+        refused(Reason.REVOKED, update)
+    else:
+        revoke()
+    with monkeypatch.context() as patch:
+        patch.setattr(ServiceMethods, "_stored", AsyncMock(return_value=[first]))
+        refused(Reason.NOT_FOUND, update)
+    assert not active(me)
 
 
 def test_a_delayed_update_does_not_bring_back_a_replaced_end_date(me, monkeypatch):

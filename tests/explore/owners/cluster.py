@@ -1,6 +1,6 @@
 """The real rules of changes, gate, agent and commands, around one ledger in memory.
 
-Each change is decided at once, and all custodians state the truth. The coordinator lists no services, and can withhold
+Each change is decided at once, and all custodians state the truth. The coordinator hides services, and can withhold
 changes. Headers and manifests have stand-ins, and every epoch is recoverable.
 """
 
@@ -47,6 +47,7 @@ def stand_in(patch) -> None:
     custodian.stand_in(patch)
     patch.setattr(asyncio, "to_thread", at_once)
     patch.setattr(methods, "_read", read)
+    patch.setattr(methods, "track", lambda *_: asyncio.sleep(0))
     patch.setattr(standing._Custodians, "ask", lambda own, topics, **_: own.link.tell_agent(own.manifest, topics))
 
 
@@ -172,5 +173,10 @@ class Client(methods.ServiceMethods):
             await self.listing.service(service.manifest, service.id)
             return Stub(state="active", manifest_sha256=service.subject.hex())
 
-        self._create = create
+        # The coordinator shows only one version.
+        shown = [
+            Stub(name=SERVICE.name, state="active", manifest_sha256=each.id, replicas=None, key_id="demo", epoch=1)
+            for each in (await self.listing.services(SERVICE.name))[-1:]
+        ]
+        self._create, self._stored = create, partial(asyncio.sleep, 0, shown)
         await self.service_update("folder", key="demo", until=END)

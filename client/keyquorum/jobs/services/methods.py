@@ -9,7 +9,7 @@ import os
 import secrets
 import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -103,10 +103,7 @@ class ServiceMethods:
         stored = [each for each in await self._stored() if each.name == name and each.state not in ("revoked", EARLIER)]
         # The coordinator could hide a version, so that its secrets stay in use.
         listed = () if listing is None else await listing.services(name)
-        if not (stored or listed):
-            raise StateError(
-                Reason.NOT_FOUND, f"you have no service {name}", next_step="Make it with `keyquorum service create`."
-            )
+        follows = await _predecessors(listing, name, stored, listed)
         last = stored[0] if listing is None else _newest_of(stored, listed)
         if key is None:
             if last is None:
@@ -121,7 +118,7 @@ class ServiceMethods:
             if last is None or last.state == "ended":
                 raise wrong("until", f"an end date, because no version of {name} is confirmed to be in force", "none")
             until = last.not_after
-        made = await self._create(found, key, until, stored[0].replicas if stored else None, listed)
+        made = await self._create(found, key, until, stored[0].replicas, follows)
         if made.state == "pending":
             raise UnavailableError(
                 Reason.NO_QUORUM,
@@ -132,14 +129,13 @@ class ServiceMethods:
             for each in stored:
                 await self.service_revoke(each.id)
             return made
-        ending = {each.id for each in listed} | set(map(_ledger_id, stored))
-        await listing.end_versions(name, ending, _ledger_id(made))
+        await listing.end_versions(name, follows.union(map(_ledger_id, stored)), _ledger_id(made))
         for each in stored:
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return made
 
     async def _create(
-        self, found: JobFolder, key: str, until: Time, replicas: int | None, replaces: Sequence[ListedService] = ()
+        self, found: JobFolder, key: str, until: Time, replicas: int | None, follows: Collection[str] = ()
     ) -> ServiceRecord:
         found = replace(found, settings=await resolve(self._session, found.settings))
         to, owner, now = (
@@ -158,10 +154,10 @@ class ServiceMethods:
                 await StorageMethods(self._session).data_push(sealed)
         manifest, payload = open_manifest(envelope, owner.identity.public)
         # The coordinator gets the service only after the ledger has listed it, so a failure here leaves nothing usable.
-        decided = listing is None or await listing.service(manifest, revocation_id(subject(payload)))
+        decided = listing is None or await listing.service(manifest, revocation_id(subject(payload)), follows)
         # It could delay an update until the service is revoked, or has another key or end date.
-        if listing is not None and replaces:
-            await listing.require_successor(manifest.service.name, revocation_id(subject(payload)), replaces)
+        if listing is not None and follows:
+            await listing.require_successor(manifest.service.name, revocation_id(subject(payload)), follows)
         connection = self._session.connection("owner")
         request = pb.CreateServiceRequest(manifest=envelope, bundle=bundle, replicas=replicas)
         stored = await connection.unary(ServicesStub(connection.channel).Create, request)
@@ -302,6 +298,27 @@ class ServiceMethods:
             stopped=stored.stopped,
             stopped_at=min(stored.stopped_at, LAST_SECOND),
         )
+
+
+async def _predecessors(
+    listing: Listing | None, name: str, stored: Sequence[ServiceRecord], listed: Sequence[ListedService]
+) -> set[str]:
+    """The ids of the versions that an update follows. Raises ``NOT_FOUND`` unless a stored one has not ended."""
+    ids = {each.id for each in listed}
+    # The list alone is not enough: an update that a revocation has stopped can leave its entry there.
+    if any(_ledger_id(each) in ids for each in stored):
+        return ids
+    # The coordinator could show a revoked version as one of release 0.2, which is in no list.
+    if stored and (listing is None or await listing.counts_unlisted(name, _ledger_id(stored[0]))):
+        return ids | {_ledger_id(stored[0])}
+    if stored or listed:
+        raise StateError(
+            Reason.NOT_FOUND,
+            f"the custodians confirm no stored version of service {name}. It may have been revoked",
+            next_step=f"If you still need it, run `keyquorum service revoke {name}`, then `keyquorum service create`.",
+        )
+    step = "Make it with `keyquorum service create`."
+    raise StateError(Reason.NOT_FOUND, f"you have no service {name}", next_step=step)
 
 
 def _newest_of(stored: Sequence[ServiceRecord], listed: Sequence[ListedService]) -> ServiceRecord | None:
