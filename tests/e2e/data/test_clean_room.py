@@ -336,5 +336,5 @@ def test_the_example_runs_as_its_readme_says(running, tmp_path, monkeypatch, cap
     shown, model = capsys.readouterr().out, json.loads(Path("results/model.json").read_text())
     assert "  | model = LogisticRegression()" in shown
     assert "scikit_learn-" in shown
-    assert f"  | {json.dumps(model)}" in shown
+    assert f"  | {json.dumps(model)}" in shown.replace("\n    | ", "")
     assert (model["patients"], model["auc"] > 0.7, model["weights"]["age"] > 0) == (200, True, True)

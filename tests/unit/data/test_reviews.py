@@ -1,8 +1,11 @@
 """The formats of a review, and who can compute a held result's key."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
-from keyquorum.jobs.reviews.items import _lines
+from keyquorum.cli.owners.grant_review import _present
+from keyquorum.console.rendering import render
+from keyquorum.jobs.reviews.items import ShownFile, _lines
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.review import Decision, Reviewer, make_lock
@@ -42,3 +45,16 @@ def test_a_reader_needs_its_own_share_of_every_reviewer():
 def test_no_character_can_hide_code():
     lines = _lines("# a\rrun()\x1b[2K\u202e \n\tb\n".encode())
     assert lines == ("# a\\u{d}", "run()\\u{1b}[2K\\u{202e}\\u{20}", "\tb")
+
+
+def test_the_end_of_a_long_comment_does_not_look_like_a_line_of_code(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setattr("sys.stdin", None)
+    lines = (f"{'# drop the names':<74}2   | rows = anonymise(rows)", "\tsave(rows)")
+    files = [ShownFile("main.py", 1, "0", False, lines)]
+    review = Mock(shown=lambda: files, log=b"log", log_lines=lines, facts=(), warnings=())
+    _present(Mock(), review, review_outputs=False)
+    rows = [each.rstrip() for each in capsys.readouterr().out.split("\n") if " | " in each]
+    assert rows == 2 * ["1   | # drop the names", "    | 2   | rows = anonymise(rows)", "2   |         save(rows)"]
+    page = render("review", review=review, files=files).body.decode()
+    assert page.count("".join(f"<span>{each}\n</span>" for each in lines)) == 2

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -161,24 +163,33 @@ def _review_all(client: Client, *, as_json: bool, review_outputs: bool) -> None:
                 _present(client, found, review_outputs=review_outputs)
 
 
+def _show_lines(lines: Sequence[str]) -> None:
+    """Only the first row of a line has a number. Otherwise the end of a long comment could look like code."""
+    from keyquorum_runtime.terminal.folding import folded_to
+
+    # A pipe gets 80 columns, because a pager would wrap longer rows.
+    columns = shutil.get_terminal_size().columns
+    for number, line in enumerate(lines, 1):
+        output.line(folded_to(f"{number:<3} | {line.expandtabs()}", columns))
+
+
 def _present(client: Client, found: Review, *, review_outputs: bool) -> None:
-    """The other party's lines all begin with a bar, and the facts come last. So a file cannot imitate or hide them."""
+    """The other party's lines all follow a bar, and the facts come last. So a file cannot imitate or hide them."""
     unread = 0
     for file in found.shown():
         mode = ", executable" if file.executable else ""
-        output.line(f"\nfile {file.name} ({file.size:,} bytes{mode}) sha256 {file.sha256}")
+        output.line("")
+        output.detail(f"file {file.name} ({file.size:,} bytes{mode}) sha256 {file.sha256}")
         unread += file.lines is None
-        for line in file.lines or ():
-            output.line(f"  | {line}")
+        _show_lines(file.lines or ())
     if found.log:
         output.line("\nlog")
-        for line in found.log_lines:
-            output.line(f"  | {line}")
+        _show_lines(found.log_lines)
     output.line(f"\n{found.kind} {found.id}")
     for name, value in found.facts:
-        output.line(f"  {name:<14}{value}")
+        output.detail(f"  {name:<14}{value}")
     for warning in found.warnings:
-        output.line(f"warning: {warning}")
+        output.detail(f"warning: {warning}")
     command = f"keyquorum grant review {found.id}"
     if unread:
         output.line(f"warning: {unread} files are large or not text, and were NOT SHOWN: {command} --out DIR")
