@@ -235,8 +235,11 @@ def is_later(offered: str, present: str) -> bool:
 
 def name_of(certificate: bytes) -> str:
     """The name of the custodian, coordinator or caller in a certificate (PEM). Raises :class:`MalformedError`."""
-    names = _load(certificate).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    return names.get_values_for_type(x509.DNSName)[0].partition(".")[0]
+    try:
+        names = _load(certificate).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return names.get_values_for_type(x509.DNSName)[0].partition(".")[0]
+    except (x509.ExtensionNotFound, IndexError, *_UNUSABLE):
+        raise unreadable("the peer") from None
 
 
 def is_root_of(certificate: bytes, role: str, name: str) -> bool:

@@ -9,8 +9,12 @@ import sqlite3
 import time
 from contextlib import contextmanager
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 import keyquorum
 from keyquorum.admin.operators.rosters import change_roster
@@ -475,6 +479,21 @@ def test_a_plan_takes_no_dates_from_another_operators_proposal(founded, kind, ch
     sign, per = sign_roster if kind == "roster" else sign_bulletin, [key_of(founded, "per")]
     his = founded.inbox("per").add(sign(replace(draft.content, **changed), per))
     assert his.digest not in [each.digest for each in founded.apply(**declared)]
+
+
+@pytest.mark.parametrize("names", [[], [x509.RFC822Name("per@example.org")]], ids=["no names", "no DNS name"])
+def test_a_proposal_with_a_nameless_certificate_blocks_no_inbox(founded, names):
+    key, name, now = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=x"), datetime.now(UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now)
+    if names:
+        builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
+    pem = builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+    (draft,) = founded.plan(log_url="https://log.example")
+    his = sign_roster(replace(draft.content, coordinator_tls=(pem,)), [key_of(founded, "per")])
+    Member(founded.root / "per").board.post(his)
+    (item,) = (each for each in founded.inbox("olga").items() if each.kind == "roster")
+    assert any(each.endswith("UNREADABLE") for each in item.changes)
+    founded.inbox("olga").refuse(item.digest, "no")
 
 
 def test_a_plan_keeps_a_longer_proposal_that_the_operator_has_signed(founded):
