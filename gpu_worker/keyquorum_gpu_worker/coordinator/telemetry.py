@@ -66,6 +66,7 @@ class TelemetrySender:
         self._sequence = 0
         self._previous = NO_BATCH
         self._waiting: list[pb.TelemetryRequest] = []
+        self._sending = asyncio.Lock()
         self._closed = False
 
     def begin(self, identity: Identity, key: bytes) -> None:
@@ -154,16 +155,17 @@ class TelemetrySender:
 
     async def _hand_over(self) -> bool:
         """Send the waiting batches in order. Returns False if it should be tried again later."""
-        while self._waiting:
-            try:
-                ignored(await self._link.once(self._link.workers.Telemetry, self._waiting[0], timeout=10))
-            except KeyquorumError as error:
-                if error.reason in (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.STORAGE, Reason.STATE):
-                    return False  # it may be restarting, or may not have recorded the release yet
-                self._said("the coordinator refused telemetry", error.as_dict())
-                self._waiting.clear()
-                return True
-            del self._waiting[0]
+        async with self._sending:  # a job can end during a regular sending
+            while self._waiting:
+                try:
+                    ignored(await self._link.once(self._link.workers.Telemetry, self._waiting[0], timeout=10))
+                except KeyquorumError as error:
+                    if error.reason in (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.STORAGE, Reason.STATE):
+                        return False  # it may be restarting, or may not have recorded the release yet
+                    self._said("the coordinator refused telemetry", error.as_dict())
+                    self._waiting.clear()
+                    return True
+                del self._waiting[0]
         return True
 
 

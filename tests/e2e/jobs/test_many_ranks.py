@@ -167,7 +167,7 @@ async def run_workers(folders):
             each._provider = workers[0]._provider
             each._machine.features[:] = list(workers[0]._machine.features)
         async with asyncio.timeout(300):
-            return await asyncio.gather(*(each.one() for each in workers), return_exceptions=True)
+            return await asyncio.gather(*(each.one() for each in workers))
     finally:
         for each in workers:
             await each.close()
@@ -190,7 +190,7 @@ def test_the_largest_job_runs_and_its_proofs_verify(cluster, job, tmp_path, tmp_
     with running.connect() as client:
         submitted = client.submit_packed("job.kqj")
         ends = asyncio.run(run_workers(folders))
-        assert {getattr(each, "outcome", each) for each in ends} == {"completed"}, client.job(submitted.id)
+        assert {each.outcome for each in ends} == {"completed"}, client.job(submitted.id)
         client.fetch_packed(submitted.id, "result.kqr")
         assert sum(each.state == "claimed" for each in client.watch(submitted.id)) == 1
     # With eight GPUs in each machine, the evidence would have this size. Only rank 0's statement is read.
