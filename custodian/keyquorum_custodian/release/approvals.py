@@ -68,6 +68,9 @@ class Approvers:
         # The approver may have taken it back.
         if any(each.means.startswith(REFUSED) for each in self.changes.restricting(approval.topic)):  # check
             return None
+        # The coordinator could keep the next approval undecided, so that its refusal would end nothing.
+        if self._is_successor_refused(approval, mark.index):  # check
+            return None
         # A continuation could leave out the shorter approval that has replaced it.
         kept = self.changes.kept(approval.topic.tag, self.changes.decided_size)
         # Redundant: the check above sees a kept refusal. A kept replacement also sets the mark of the check below.
@@ -77,3 +80,12 @@ class Approvers:
         if self.changes.kept(approved(identity, scope).tag, self.changes.decided_size):  # check
             return None
         return approval
+
+    def _is_successor_refused(self, approval: Approval, leaf: int) -> bool:
+        """Whether its signer has approved the same scope again after this leaf, and has taken that back."""
+        while (later := self.changes.after(approval.follows.tag, leaf)) is not None:
+            decisions = self.changes.restricting(Approval.of(later.content).topic)
+            if any(each.means.startswith(REFUSED) for each in decisions):
+                return True
+            leaf = later.index
+        return False

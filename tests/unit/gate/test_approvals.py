@@ -167,6 +167,18 @@ def test_an_approval_counts_until_the_one_that_replaces_it_is_decided(scene):
     scene.lacks(job)
 
 
+@pytest.mark.parametrize(("first", "second", "refused"), [("44", "45", "44"), ("46", "47", "47")])
+def test_the_refusal_of_an_undecided_approval_also_ends_the_one_before(scene, first, second, refused):
+    job, scope = scene.new_job()
+    scene.approve("bob carol", scope)
+    committee, request = scene.committee, scene.committee.owner_request(job)
+    for each, refusal in ((first, ""), (second, ""), (refused, "a mistake")):
+        committee.ledger.enter(scene.decision("carol", scope, request=each * 32, refusal=refusal))
+        show(committee, ["ch-1"], committee.ids[:2])
+    scene.refuses(request, "APPROVAL", "policy")
+    show(committee)
+
+
 @pytest.mark.parametrize("ended_by", ["its date", "a refusal"])
 def test_an_approval_stays_replaced_if_a_continuation_leaves_out_the_next_one(tmp_path, ended_by):
     scene = Scene(tmp_path)
