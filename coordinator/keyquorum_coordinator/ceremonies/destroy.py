@@ -51,7 +51,9 @@ class Destroying(Driver):
         erasure = self._erasure(envelopes) if self.roster.cluster_id else b""
         await self.enter(Step.ERASE, present=everyone)
         if erasure:
-            await self.decide(erasure, "a cancellation, an owner's notice or a newer roster entered the ledger first")
+            await self.decide(
+                erasure, "a cancellation, an owner's notice, a policy or a roster entered the ledger first"
+            )
         request = pb.EraseRequest(ceremony_id=plan.ceremony_id, consents=[envelopes[name] for name in everyone])
         try:
             erased = await self.ask_all(Step.ERASE, everyone, lambda link: self._receipt(link, request))
@@ -80,7 +82,7 @@ class Destroying(Driver):
         if len({peek_bulletin(each).digest for each in consents.values()}) != 1:
             raise StateError(
                 Reason.STATE,
-                "the custodians had read different data notices when they consented",
+                "the custodians had read different data notices or policies when they consented",
                 next_step="Start a new ceremony",
             )
         return merge([consents[name] for name in sorted(consents)], ERASURE)

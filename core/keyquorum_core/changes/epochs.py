@@ -151,6 +151,8 @@ class Erasure:
     ceremony_id: Annotated[str, text("[0-9a-f]{32}")]
     roster: Sha256
     """The digest of the plan's roster."""
+    policy: Annotated[str, text("([0-9a-f]{64})?")] = ""
+    """The digest of the newest change of the custodians' policies that the signer has read."""
 
     def __post_init__(self) -> None:
         check_members(self, ERASURE)
@@ -165,9 +167,15 @@ class Erasure:
         return read_members(Erasure, Fields(dict(change.body), ERASURE))
 
 
+def _newest_policy(state: State) -> str:
+    found = state.newest(Topic("policy"))
+    return "" if found is None else found.digest
+
+
 def erasure_of(plan: CeremonyPlan, state: State) -> Bulletin:
-    """The change for a plan to destroy an epoch. Custodians that have read the same notices get the same bytes."""
-    body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest)
+    """The change for a plan to destroy an epoch. Custodians that have read the same changes get the same bytes."""
+    policy = _newest_policy(state)
+    body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest, policy)
     before = state.newest(body.topic) if plan.ordered_by is OrderedBy.POLICY else None
     last_moment = plan.created_at + PLAN_LIFETIME
     if state.time > last_moment:  # a coordinator has written a false time; that must not prevent erasures for ever
@@ -196,6 +204,10 @@ def judge_erasure(content: bytes, state: State) -> Effect:
     if erasure.roster != roster.digest:
         message = "the erasure was ordered under another roster"
         raise RefusedError(Reason.ROSTER, message, expected=roster.digest, actual=erasure.roster)
+    # It could also keep them until a policy forbids the erasure, or hide that policy from a custodian.
+    if erasure.policy != _newest_policy(state):
+        message = "the custodians have consented under other policies"
+        raise RefusedError(Reason.POLICY, message, expected=_newest_policy(state), actual=erasure.policy)
     # An owner's notice came after the consents. Only operators may erase what owners depend on.
     if erasure.ordered_by is OrderedBy.POLICY:
         require_predecessor(change, state.newest(erasure.topic))

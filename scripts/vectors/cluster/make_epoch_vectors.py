@@ -56,10 +56,15 @@ def notice(number: int) -> bytes:
 
 
 def erasure(
-    epoch: int, by: OrderedBy, signers: tuple[str, ...] = EVERYONE, roster: str = FIRST.digest, **members: Any
+    epoch: int,
+    by: OrderedBy,
+    signers: tuple[str, ...] = EVERYONE,
+    roster: str = FIRST.digest,
+    policy: str = "",
+    **members: Any,
 ) -> bytes:
     body, end = (
-        write_members(Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster)),
+        write_members(Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster, policy)),
         NOW + 8 * 86400,
     )
     members = {"cluster_id": FIRST.digest, "last_moment": end, **members}
@@ -119,6 +124,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     fourth, registered, policy = certificate(4, older), notice(1), OrderedBy.POLICY
     after, noticed = name_of(fourth).digest, name_of(registered).digest
     sixth, member = certificate(6, after), EVERYONE[0]
+    bundle = Bulletin("demo", "policy", 1, NOW, NOW + 1, {}, cluster_id=FIRST.digest)
     return [
         ("the first roster", sign_roster(FIRST, [identity("ann")]), "ok", {ROSTER: "2", UPGRADED: ""}),
         ("a certificate of an earlier roster", certificate(4, older, roster_digest=FIRST.previous), "CEREMONY", {}),
@@ -157,6 +163,14 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ),
         ("an erasure without that consent", erasure(2, policy), "STATE", {}),
         *lists(),
+        ("new policies", sign_bulletin(bundle, [identity("ann")]), "ok", {Topic("policy"): "1"}),
+        ("consents under earlier policies", erasure(1, policy), "POLICY", {}),
+        (
+            "consents under the newest policies",
+            erasure(1, policy, policy=bundle.digest),
+            "ok",
+            {epoch_topic("demo", 1): ERASED, **completed("erase 1"), CATALOGUE: "demo/1 erased"},
+        ),
     ]
 
 

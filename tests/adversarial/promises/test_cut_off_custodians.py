@@ -8,19 +8,24 @@ import pytest
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.cancellations import Cancellation
+from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.adversarial.ledger.test_documents_in_ledger import cluster  # noqa: F401
-from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, committee, five  # noqa: F401
-from tests.support.ceremonies import Destroy, Rebuild, refused
+from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, committee, epochs, five  # noqa: F401
+from tests.support.ceremonies import Destroy, Make, Rebuild, refused
+from tests.support.policies import ALLOW_ALL
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.changes import enter, show, signed_statements
 from tests.support.scenes.restoring import enrol
-from tests.support.scenes.transitions import enter_offers, vouch
+from tests.support.scenes.transitions import enter_offers, knowing_decided, vouch
 
 # ruff: noqa: F811
 
@@ -101,3 +106,35 @@ def test_a_cancelled_repair_gets_no_seeds(five):
     repair = Rebuild(five, "key-1", 1, "no-1")
     cancel(five, repair.id)
     assert "cancelled" in refused(Reason.STATE, repair.propose_one, "ch-1").message
+
+
+def forbid(committee, action, shown):
+    """The custodians in ``shown`` decide a policy under which ch-1 refuses this action."""
+    text = f'{ALLOW_ALL}@id("hold") forbid (principal, action == Action::"{action}", resource);'
+    body, now = PolicyBundle.make("custodian", ("ch-1",), {"a.cedar": text}).body(), committee.clock.now
+    change = Bulletin("demo", "policy", 2, now, now + 9 * DAY, body, cluster_id=committee.roster.cluster_id)
+    committee.ledger.enter(policy := sign_bulletin(change, [committee.operator.identity]))
+    vouch(committee, shown)
+    assert knowing_decided(committee, policy) == set(shown)
+
+
+@pytest.mark.parametrize("consents", ["before the policy", "when cut off for days"])
+def test_consents_under_an_earlier_policy_erase_nothing(five, consents):
+    rotation = Make.rotate(five, "key-1").confirm()
+    enter(five, rotation.certificate)
+    if consents == "when cut off for days":
+        forbid(five, "destroy", five.ids[1:])
+    five.clock.now += max(3 * DAY, rotation.plan.policy.retain_seconds)
+    destroy = Destroy(five, "key-1", 1, ordered_by=OrderedBy.POLICY).propose()
+    if consents == "before the policy":
+        forbid(five, "destroy", five.ids)
+    payloads = {name_of(each).digest for each in destroy.consents.values()}
+    for digest in payloads:
+        enter(five, merge([each for each in destroy.consents.values() if name_of(each).digest == digest]))
+    assert epochs(five) == [(1, "retired"), (2, "active")]
+
+
+def test_consents_under_the_newest_policy_erase_the_epoch(committee):
+    forbid(committee, "rotate", committee.ids)
+    enter(committee, merge(list(Destroy(committee, "key-1", 1).approve().propose().consents.values())))
+    assert epochs(committee) == [(1, "destroyed")]
