@@ -17,7 +17,7 @@ from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedBy, OrderedPlan, check_date, open_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, Kind, State, Step
 from keyquorum_core.changes.cancellations import ceremony_topic, require_not_cancelled
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
 from keyquorum_core.times import between, moment
 from keyquorum_custodian.ceremonies.context import CeremonySeat, another_request, check_move, wrong_state
@@ -99,6 +99,7 @@ class Steps:
         - ``CEREMONY``: the plan is for another cluster, roster, quorum or certificate, or the id belongs to another
           plan
         - ``ROSTER``: this custodian has not installed the ledger's newest roster
+        - ``LEDGER_…``: this custodian could have missed a change
         - ``STALE``: the plan is too old
         - ``APPROVAL``: the plan waits for this custodian's admin, or the operator rejected it
         - ``POLICY``: this custodian's own policies do not permit the plan
@@ -137,6 +138,7 @@ class Steps:
         await self._check(plan, ordered.signers, certificate, known=row is not None)
         fresh = row is None
         self._require_approval(plan, _row(ordered, State.PENDING), fresh=fresh)
+        self._require_current(plan)
         row = _row(ordered, State.PROPOSED)
         if plan.kind in MAKING:
             answer = await self._making(plan.kind, unsigned).propose(row, plan, fresh=fresh)
@@ -171,6 +173,18 @@ class Steps:
             self._destroying.check(plan)
         # The operators' signatures do not replace this custodian's own rules.
         self._own_policy.check(plan, signers)
+
+    def _require_current(self, plan: CeremonyPlan) -> None:
+        """Raises :class:`UnavailableError`, so that a coordinator tries again, or rotates without this custodian."""
+        if plan.kind not in MAKING or plan.is_first:
+            return
+        try:
+            # The coordinator could hide a stricter policy. Unlike an erasure, a certificate does not name it.
+            self._seat.require_current(self._seat.now())
+        except RefusedError as error:
+            raise UnavailableError(
+                error.reason, error.message, expected=error.expected, actual=error.actual, next_step=error.next_step
+            ) from error
 
     def _check_date(self, plan: CeremonyPlan, *, known: bool) -> None:
         now = self._seat.now()
@@ -297,6 +311,7 @@ class Steps:
         # A coordinator could wait between two steps until the plan is no longer allowed.
         await self._check(plan, row.signers, certificate)
         self._require_approval(plan, row)
+        self._require_current(plan)
 
     async def cancel(self, ceremony_id: str, cause: str = "") -> str:
         """Cancel a ceremony. Returns the state it was in, or ``unknown``. Raises ``STATE`` if it is too late to

@@ -11,7 +11,7 @@ from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import merge
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.offload import on_the_spot
@@ -138,3 +138,16 @@ def test_consents_under_the_newest_policy_erase_the_epoch(committee):
     forbid(committee, "rotate", committee.ids)
     enter(committee, merge(list(Destroy(committee, "key-1", 1).approve().propose().consents.values())))
     assert epochs(committee) == [(1, "destroyed")]
+
+
+@pytest.mark.parametrize("step", ["propose", "confirm"])
+def test_a_custodian_that_is_cut_off_from_its_policy_rotates_no_key(five, step):
+    make = Make.rotate(five, "key-1")
+    if step == "confirm":
+        make.deliver()
+    forbid(five, "rotate", five.ids[1:])
+    five.clock.now += 2 * DAY
+    error = refused(Reason.LEDGER_UNWITNESSED, getattr(make, f"{step}_one"), "ch-1")
+    assert isinstance(error, UnavailableError)  # so the others can go on without it
+    vouch(five)
+    refused(Reason.POLICY, getattr(make, f"{step}_one"), "ch-1")

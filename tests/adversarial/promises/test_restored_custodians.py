@@ -262,6 +262,8 @@ def test_a_liar_has_no_epoch_erased_before_its_retention_is_over(tmp_path, ledge
         for name in (ME, "is-1"):
             refused(Reason.STATE, erasure().propose_one, name)
         clock.now += 31 * transitions.DAY
+        if ledger:
+            transitions.vouch(committee)
         rotate(committee, kind=Kind.GENERATE)
         for name in (ME, "is-1"):
             refused(Reason.STATE, erasure().propose_one, name)
