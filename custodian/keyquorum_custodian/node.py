@@ -354,9 +354,6 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     canary = Canary()
     owners = Owners(config.path(config.owners), partial(require_member, bulletins))
     control = Control(owners, reader.changes, RequestIdentities(config.directory))
-    waiting = WaitingPeriods(store, reader, steady, config.waiting_period)
-    _vouch_for_transfers(waiting, control, withdrawn, roster, reader.changes, bulletins)
-    waiting.words[Notice.KIND] = release_in_words
     gate = Gate(
         config.id,
         roster_expires_at=roster.expires_at,
@@ -379,6 +376,9 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         restore_state=restore_state,
         clock=clock,
     )
+    waiting = WaitingPeriods(store, reader, steady, config.waiting_period, gate.require_roster)
+    _vouch_for_transfers(waiting, control, withdrawn, roster, reader.changes, bulletins)
+    waiting.words[Notice.KIND] = release_in_words
     reader.changes.offers.append(
         lambda: gate.revoked_grants.offers(reader.changes, config.id, identity, int(clock()), older_list.covered)
     )
@@ -398,6 +398,8 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         restore_state,
         reader.changes,
         reader.require_current,
+        gate.require_roster,
+        gate.require_policy,
     )
     ceremonies = Ceremonies(ceremony_seat, policy, config.auto_approve)
     notices = DataNotices(

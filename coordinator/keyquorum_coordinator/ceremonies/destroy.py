@@ -52,7 +52,8 @@ class Destroying(Driver):
         await self.enter(Step.ERASE, present=everyone)
         if erasure:
             await self.decide(
-                erasure, "a cancellation, an owner's notice, a policy or a roster entered the ledger first"
+                erasure,
+                "a cancellation, an owner's notice, a policy, a revocation or a roster entered the ledger first",
             )
         request = pb.EraseRequest(ceremony_id=plan.ceremony_id, consents=[envelopes[name] for name in everyone])
         try:
@@ -82,7 +83,7 @@ class Destroying(Driver):
         if len({peek_bulletin(each).digest for each in consents.values()}) != 1:
             raise StateError(
                 Reason.STATE,
-                "the custodians had read different data notices or policies when they consented",
+                "the custodians had read different data notices, policies or revocations when they consented",
                 next_step="Start a new ceremony",
             )
         return merge([consents[name] for name in sorted(consents)], ERASURE)

@@ -153,6 +153,8 @@ class Erasure:
     """The digest of the plan's roster."""
     policy: Annotated[str, text("([0-9a-f]{64})?")] = ""
     """The digest of the newest change of the custodians' policies that the signer has read."""
+    revocations: Annotated[str, text("([0-9a-f]{64})?")] = ""
+    """The same for the list of revocations."""
 
     def __post_init__(self) -> None:
         check_members(self, ERASURE)
@@ -167,15 +169,15 @@ class Erasure:
         return read_members(Erasure, Fields(dict(change.body), ERASURE))
 
 
-def _newest_policy(state: State) -> str:
-    found = state.newest(Topic("policy"))
+def _newest(kind: str, state: State) -> str:
+    found = state.newest(Topic(kind))
     return "" if found is None else found.digest
 
 
 def erasure_of(plan: CeremonyPlan, state: State) -> Bulletin:
     """The change for a plan to destroy an epoch. Custodians that have read the same changes get the same bytes."""
-    policy = _newest_policy(state)
-    body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest, policy)
+    read = _newest("policy", state), _newest("revocations", state)
+    body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest, *read)
     before = state.newest(body.topic) if plan.ordered_by is OrderedBy.POLICY else None
     last_moment = plan.created_at + PLAN_LIFETIME
     if state.time > last_moment:  # a coordinator has written a false time; that must not prevent erasures for ever
@@ -205,9 +207,13 @@ def judge_erasure(content: bytes, state: State) -> Effect:
         message = "the erasure was ordered under another roster"
         raise RefusedError(Reason.ROSTER, message, expected=roster.digest, actual=erasure.roster)
     # It could also keep them until a policy forbids the erasure, or hide that policy from a custodian.
-    if erasure.policy != _newest_policy(state):
+    if erasure.policy != _newest("policy", state):
         message = "the custodians have consented under other policies"
-        raise RefusedError(Reason.POLICY, message, expected=_newest_policy(state), actual=erasure.policy)
+        raise RefusedError(Reason.POLICY, message, expected=_newest("policy", state), actual=erasure.policy)
+    # The same holds for a revocation of that roster, or of a policy.
+    if erasure.revocations != _newest("revocations", state):
+        message = "the custodians have consented under another list of revocations"
+        raise RefusedError(Reason.REVOKED, message, expected=_newest("revocations", state), actual=erasure.revocations)
     # An owner's notice came after the consents. Only operators may erase what owners depend on.
     if erasure.ordered_by is OrderedBy.POLICY:
         require_predecessor(change, state.newest(erasure.topic))

@@ -15,7 +15,7 @@ from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.state import Effect, State, require_in_time
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import require_in_control
+from keyquorum_core.changes.transfers import require_in_control, retired
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import is_complete
@@ -341,9 +341,16 @@ class Notice(OwnerValue):
         if notice.waits:
             # A thief of the owner's key could have the epoch erased before anyone notices.
             return marks | waiting.begin(digest, self.identity.fingerprint)
-        return marks | self.kept_marks(state)
+        return marks | self._kept_marks(state)
 
-    def kept_marks(self, state: State) -> dict[Topic, str]:
+    def end_period(self, state: State) -> dict[Topic, str] | None:
+        """The marks of a release whose waiting period is over, or None if it can no longer take effect."""
+        # A thief of the old key could give up the small secrets that now belong to the heir.
+        if state.newest(retired(self.identity.fingerprint)) is not None:  # check
+            return None
+        return self._kept_marks(state)
+
+    def _kept_marks(self, state: State) -> dict[Topic, str]:
         """The marks that this notice sets when it takes effect."""
         notice, marks = self.notice, {}
         for file_id in notice.slot_files:

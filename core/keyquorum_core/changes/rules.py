@@ -49,7 +49,7 @@ WAITING_KINDS: Final = frozenset({transfers.KIND, epochs.EPOCH})
 """The kinds of the leaves whose changes can have a waiting period."""
 WHEN_OVER: Final[dict[str, waiting.Ending]] = {
     transfers.KIND: transfers.end_period,
-    owners.Notice.KIND: lambda change, state: owners.Notice.read(change).kept_marks(state),
+    owners.Notice.KIND: lambda change, state: owners.Notice.read(change).end_period(state),
 }
 """By a change's kind: what it does at the end of its waiting period."""
 

@@ -69,6 +69,10 @@ class CeremonySeat:
     changes: Changes
     require_current: Callable[[int], None]
     """:meth:`Reader.require_current`."""
+    require_roster: Callable[[], None]
+    """:meth:`Gate.require_roster`."""
+    require_policy: Callable[[], None]
+    """:meth:`Gate.require_policy`."""
     work: Work = on_the_spot
 
     def now(self) -> int:

@@ -59,12 +59,19 @@ class OwnPolicy:
         before = self._seat.keystore.epoch_before(plan.key_id, plan.epoch) if plan.kind in MAKING else None
         certified = self._certificate(before)
         for each in self._newcomers(plan, certified):
-            self._policy.check_enrolment(custodian_entity(each.id, each.jurisdiction), plan.cluster, operators)
+            self._policy_in_force().check_enrolment(
+                custodian_entity(each.id, each.jurisdiction), plan.cluster, operators
+            )
         if plan.kind in MAKING and not plan.is_first:
             self._check_end("rotate", plan, plan.epoch - 1 if before is None else before.epoch, certified, operators)
         elif plan.kind is Kind.DESTROY:
             certified = self._certificate(self._seat.keystore.epoch(plan.key_id, plan.epoch))
             self._check_end("destroy", plan, plan.epoch, certified, operators)
+
+    def _policy_in_force(self) -> CeremonyPolicy:
+        # The coordinator could withhold the successor of a revoked policy that permits too much.
+        self._seat.require_policy()
+        return self._policy
 
     def _certificate(self, row: EpochRow | None) -> EpochCertificate | None:
         return None if row is None else self._seat.certificates.open_now(row.certificate)
@@ -80,7 +87,7 @@ class OwnPolicy:
         seat = self._seat
         # The age of an epoch that this custodian does not have is unknown. Its policies see age 0.
         born = certified.plan.created_at if certified is not None else seat.now()
-        self._policy.check_ceremony(
+        self._policy_in_force().check_ceremony(
             action,
             plan.key_id,
             epoch,

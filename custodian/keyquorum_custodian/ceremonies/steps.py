@@ -99,6 +99,7 @@ class Steps:
         - ``CEREMONY``: the plan is for another cluster, roster, quorum or certificate, or the id belongs to another
           plan
         - ``ROSTER``: this custodian has not installed the ledger's newest roster
+        - ``EXPIRED``, ``REVOKED``: its roster or its policies have ended
         - ``LEDGER_…``: this custodian could have missed a change
         - ``STALE``: the plan is too old
         - ``APPROVAL``: the plan waits for this custodian's admin, or the operator rejected it
@@ -162,6 +163,8 @@ class Steps:
     ) -> None:
         """Check the plan against the current state. ``known``: this custodian has accepted the plan before."""
         self._seat.require_newest_roster()
+        # The coordinator could withhold the next roster, and have seeds given to the stolen keys that it replaces.
+        self._seat.require_roster()
         self._check_date(plan, known=known)
         # The coordinator could confirm an operator's cancellation, and go on.
         require_not_cancelled(ceremony_topic(plan.ceremony_id), self._seat.changes)

@@ -30,9 +30,12 @@ _WARNED: Final = 4
 
 
 class WaitingPeriods:
-    """Used from one thread. A period lasts ``seconds``."""
+    """Used from one thread. A period lasts ``seconds``. ``require_roster`` raises if the roster has ended."""
 
-    def __init__(self, keystore: Keystore, reader: Reader, time: SteadyTime, seconds: int) -> None:
+    def __init__(
+        self, keystore: Keystore, reader: Reader, time: SteadyTime, seconds: int, require_roster: Callable[[], None]
+    ) -> None:
+        self._require_roster = require_roster
         self._keystore = keystore
         self._reader = reader
         self._changes = reader.changes
@@ -85,6 +88,8 @@ class WaitingPeriods:
         try:
             # The coordinator could cut this custodian off, and hide a cancellation from it.
             self._reader.require_current(now)
+            # It could also withhold the roster that replaces the operators who have ordered a transfer.
+            self._require_roster()
         except KeyquorumError:
             return []
         me, offered = identity(), list[bytes]()

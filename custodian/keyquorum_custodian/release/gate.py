@@ -283,13 +283,20 @@ class Gate:
 
     def require_ready(self) -> None:
         """Raise the error that every request would get now, because of the roster, the revocations or the policy."""
-        case = _Case(ReleaseRequest(b"", b"", b""), int(self._clock()))
-        self._check_roster(case)
-        revocations = self._withdrawn.current()
-        revocations.require_standing("roster", self._roster_digest)
-        self._require_later_rosters(revocations)
+        self.require_roster()
+        self._withdrawn.current()
+        self.require_policy()
+
+    def require_roster(self) -> None:
+        """Raises ``EXPIRED`` or ``REVOKED``. Ceremonies, endorsements and waiting periods need this as releases do."""
+        self._check_roster(_Case(ReleaseRequest(b"", b"", b""), int(self._clock())))
+        for digest in (self._roster_digest, *(each.digest for each in self._reader.changes.later_rosters())):
+            self._withdrawn.require_unlisted("roster", digest)
+
+    def require_policy(self) -> None:
+        """Raises ``REVOKED`` for a revoked policy bundle, accepted or waiting, and the errors of an invalid one."""
         for engine, _ in self._policy.all_in_force():
-            revocations.require_standing("policy", engine.bundle_digest)
+            self._withdrawn.require_unlisted("policy", engine.bundle_digest)
 
     def require_delegated(self, signed: Manifest, headers: list[DataSetHeader]) -> None:
         """Raise the error that a worker would get now because of the delegation, if a delegate has signed the job."""
@@ -423,12 +430,9 @@ class Gate:
             owner = self._control.identity(signed.owner)
         # A thief could go on using an owner's key, or a job that was signed with it.
         case.revocations.require_asker(job_id=case.verified.job_id, owner=owner.fingerprint, roster=self._roster_digest)
-        self._require_later_rosters(case.revocations)
-
-    def _require_later_rosters(self, revocations: Revocations) -> None:
         for roster in self._reader.changes.later_rosters():
             # The coordinator could use the custodians that have not installed it. Theirs can name the same keys.
-            revocations.require_standing("roster", roster.digest)
+            case.revocations.require_standing("roster", roster.digest)
 
     def _check_window(self, case: _Case) -> None:
         """The manifest is valid now, by this custodian's clock."""

@@ -13,9 +13,10 @@ and leases there are. The stored leases that match a version's new entries are r
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final
 
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations, changes
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.offload import Work, on_the_spot
@@ -65,6 +66,14 @@ class Withdrawn:
             self._leases.end(present.revoked.keys() - self._known.revoked.keys(), Reason.REVOKED)
             self._known = present
         return self._known
+
+    def require_unlisted(self, target: str, subject: str) -> None:
+        """Raises ``REVOKED``. Unlike :meth:`current`, it needs no valid list: a new custodian must get its seeds."""
+        with suppress(KeyquorumError):
+            self._bulletins.find(REVOCATIONS)  # reads a file that the admin has put there
+        last = self._bulletins.last(REVOCATIONS) or NOTHING
+        for listed in (last, *(each.value for each in self._bulletins.upcoming(REVOCATIONS))):
+            listed.require_standing(target, subject)
 
     async def accept(self, envelope: bytes, work: Work = on_the_spot) -> tuple[Accepted[Revocations], tuple[str, ...]]:
         """Accept a revocations document. Any caller may deliver it, because operators signed it. ``work`` verifies it.

@@ -162,8 +162,15 @@ def recoveries() -> list[Row]:
     start = transfers.transferred("lab")
     second = {start: dave, transfers.displaced(dave): f"{carol} {erin}"}
     third = {start: grace, transfers.displaced(grace): f"{dave} {frank}"}
+    said = DataNotice("demo", "demo", 2, "lab", 1, "deregister", (SLOTS,))
+    release = owned(owners.Notice(owner="lab", identity=identity("carol").public, notice=said), "carol")
+    waits, first, last = waiting.topic(name_of(release).digest), waited(release, "ch-1"), waited(release, "is-1")
+    begun = {Topic("epoch", "demo/2"): "", owners.releasing("demo", 2, SLOTS): "", waits: f"waiting {carol}"}
     return [
+        ("a release before its signer retires", release, "ok", begun),
         *_recovery("a first chain", "carol", "erin", {start: carol}),
+        ("that release: counted once", first, "ok", {name_of(first).topic: ""}),
+        ("that release: cancelled", last, "ok", {name_of(last).topic: "", waits: "cancelled"}),
         *_recovery("a second chain displaces it", "dave", "erin", second),
         *_recovery("a further step displaces nothing", "erin", "frank", {}),
         *_recovery("a third chain displaces two steps", "grace", "heidi", third),

@@ -61,10 +61,13 @@ def erasure(
     signers: tuple[str, ...] = EVERYONE,
     roster: str = FIRST.digest,
     policy: str = "",
+    revocations: str = "",
     **members: Any,
 ) -> bytes:
     body, end = (
-        write_members(Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster, policy)),
+        write_members(
+            Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster, policy, revocations)
+        ),
         NOW + 8 * 86400,
     )
     members = {"cluster_id": FIRST.digest, "last_moment": end, **members}
@@ -125,6 +128,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     after, noticed = name_of(fourth).digest, name_of(registered).digest
     sixth, member = certificate(6, after), EVERYONE[0]
     bundle = Bulletin("demo", "policy", 1, NOW, NOW + 1, {}, cluster_id=FIRST.digest)
+    listed = Bulletin("demo", "revocations", 1, NOW, NOW + 1, {"revoked": [], "lifted": []}, cluster_id=FIRST.digest)
     return [
         ("the first roster", sign_roster(FIRST, [identity("ann")]), "ok", {ROSTER: "2", UPGRADED: ""}),
         ("a certificate of an earlier roster", certificate(4, older, roster_digest=FIRST.previous), "CEREMONY", {}),
@@ -165,9 +169,11 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         *lists(),
         ("new policies", sign_bulletin(bundle, [identity("ann")]), "ok", {Topic("policy"): "1"}),
         ("consents under earlier policies", erasure(1, policy), "POLICY", {}),
+        ("new revocations", sign_bulletin(listed, [identity("ann")]), "ok", {Topic("revocations"): "1"}),
+        ("consents under earlier revocations", erasure(1, policy, policy=bundle.digest), "REVOKED", {}),
         (
-            "consents under the newest policies",
-            erasure(1, policy, policy=bundle.digest),
+            "consents under the newest policies and revocations",
+            erasure(1, policy, policy=bundle.digest, revocations=listed.digest),
             "ok",
             {epoch_topic("demo", 1): ERASED, **completed("erase 1"), CATALOGUE: "demo/1 erased"},
         ),

@@ -10,11 +10,11 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.errors import Reason
-from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support.data_sets import sealing_key_of
 from tests.support.scenes.changes import enter
-from tests.support.scenes.transfers import Scene
+from tests.support.scenes.transfers import PERIOD, Scene
 
 
 @pytest.fixture
@@ -24,13 +24,14 @@ def scene(tmp_path):
     made.committee.close()
 
 
-def tell(scene, keys, change, retired=None):
+def tell(scene, keys, change, retired=None, file="ab" * 32):
     """With ``retired``, ``keys`` sign as the heir of that owner."""
     scene.passes(1)
     committee, now = scene.committee, int(scene.committee.clock())
-    said = DataNotice("demo", "key-1", 1, "hospital", now * 1000, change, ("ab" * 32,))
+    said = DataNotice("demo", "key-1", 1, "hospital", now * 1000, change, (file,))
     value = Notice(owner="hospital", identity=(retired or keys).identity.public, notice=said)
-    enter(committee, value.signed(keys.identity, committee.roster, now))
+    enter(committee, content := value.signed(keys.identity, committee.roster, now))
+    return content
 
 
 def counted(scene):
@@ -110,3 +111,24 @@ def test_an_heir_opens_age_files_of_the_retired_identitys_recipients(scene, by_o
     assert opens(scene.heir, recoverable) == "ok"
     assert opens(scene.heir, scene.to) == (Reason.POLICY if by_operators else "ok")
     assert opens(scene.hospital, recoverable) is Reason.SIGNATURE
+
+
+@pytest.mark.parametrize("retired", [False, True])
+def test_a_waiting_release_ends_with_its_signers_retirement(scene, retired):
+    """A thief of the old key could give up the small secrets just before their owner has moved to a new one."""
+    file = slots_file("hospital", "secrets")
+    tell(scene, scene.hospital, REGISTER, file=file)
+    release = tell(scene, scene.hospital, DEREGISTER, file=file)
+    if retired:
+        enter(scene.committee, *scene.words_for(scene.announce()))
+    enter(scene.committee, *scene.words_for(release))
+    assert counted(scene) == ([("hospital", 1)] if retired else [])
+
+
+def test_no_period_ends_under_a_revoked_roster(scene):
+    scene.announce(by_operators=True)
+    scene.passes(PERIOD)
+    assert scene.offers()
+    entry = {"target": "roster", "subject": scene.committee.roster.digest, "reason": "stolen", "at": 1}
+    enter(scene.committee, scene.order("revocations", {"revoked": [entry], "lifted": []}))
+    assert scene.offers() == []

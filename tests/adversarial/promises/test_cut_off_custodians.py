@@ -151,3 +151,52 @@ def test_a_custodian_that_is_cut_off_from_its_policy_rotates_no_key(five, step):
     assert isinstance(error, UnavailableError)  # so the others can go on without it
     vouch(five)
     refused(Reason.POLICY, getattr(make, f"{step}_one"), "ch-1")
+
+
+def revoke(committee, target, subject, lifetime=900 * DAY):
+    now, cluster_id = committee.clock.now, committee.roster.cluster_id
+    body = {"revoked": [{"target": target, "subject": subject, "reason": "stolen", "at": now}], "lifted": []}
+    change = Bulletin("demo", "revocations", 1, now, now + lifetime, body, cluster_id=cluster_id)
+    enter(committee, sign_bulletin(change, [committee.operator.identity]))
+
+
+def digest_of(committee, target):
+    return committee.roster.digest if target == "roster" else committee.nodes["ch-1"].bulletins.digest("policy")
+
+
+@pytest.mark.parametrize("how", ["expired", "revoked", "revoked by an expired list"])
+def test_an_ended_roster_gets_no_seeds_and_no_endorsement(five, how):
+    """The coordinator keeps the roster that replaces stolen keys out of the ledger."""
+    enter_offers(five, *five.ids)
+    if how == "expired":
+        five.clock.now = five.roster.expires_at
+    else:
+        revoke(five, "roster", five.roster.digest, DAY)
+        five.clock.now += 0 if how == "revoked" else DAY
+    vouch(five)
+    reason = Reason.EXPIRED if how == "expired" else Reason.REVOKED
+    refused(reason, Rebuild(five, "key-1", 1, "no-1", ordered_by=OrderedBy.POLICY).propose_one, "ch-1")
+    refused(reason, call, five.nodes["ch-1"], "Endorse", pb.EndorseRequest(key_id="key-1", epoch=1))
+
+
+def test_a_revoked_policy_and_an_expired_list_stop_no_repair(five):
+    revoke(five, "policy", digest_of(five, "policy"), DAY)
+    five.clock.now += DAY
+    vouch(five)
+    Rebuild(five, "key-1", 1, "no-1", ordered_by=OrderedBy.POLICY).propose_one("ch-1")
+
+
+@pytest.mark.parametrize("target", ["roster", "policy"])
+def test_what_is_revoked_permits_no_rotation_and_no_erasure(committee, target):
+    make, destroy = Make.rotate(committee, "key-1").deliver(), Destroy(committee, "key-1", 1).approve()
+    revoke(committee, target, digest_of(committee, target))
+    refused(Reason.REVOKED, destroy.propose_one, "ch-1")
+    refused(Reason.REVOKED, make.confirm_one, "ch-1")
+
+
+@pytest.mark.parametrize("target", ["roster", "policy"])
+def test_consents_from_before_a_revocation_erase_nothing(committee, target):
+    consents = Destroy(committee, "key-1", 1).approve().propose().consents
+    revoke(committee, target, digest_of(committee, target))
+    enter(committee, merge(list(consents.values())))
+    assert epochs(committee) != [(1, "destroyed")]

@@ -239,7 +239,7 @@ class Custodians:
                 epochs.add(HeldEpoch(Facts.of(epoch.certificate, self._seeds), {}, row.retired_at), NOW)
         restore_state = SimpleNamespace(restored=False, mark=None, require_proved=_passes)
         identity, clock = cluster.identities[self._me], lambda: NOW
-        parts = store, epochs, self._certificates, clock, None, restore_state, changes, _passes
+        parts = store, epochs, self._certificates, clock, None, restore_state, changes, _passes, _passes, _passes
         return SimpleNamespace(
             seat=CeremonySeat(self._me, identity, roster, roster.digest, cluster.quorum, *parts),
             keystore=store,

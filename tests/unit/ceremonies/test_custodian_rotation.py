@@ -253,7 +253,7 @@ def test_the_policy_rotates_when_the_epoch_is_old_enough_and_never_before(commit
 def test_without_a_schedule_only_operators_rotate(tmp_path: Path, clock: Clock) -> None:
     committee = build_committee(tmp_path, clock=clock)
     committee.generate()
-    clock.now += 10**8
+    clock.now = committee.roster.expires_at - 1
     make = Make.rotate(committee, "key-1", ordered_by=OrderedBy.POLICY)
     refusal(Reason.STATE, make.propose_one, "ch-1")
     signed = sign(committee.operator.identity, PLAN_TYPE, make.plan.to_payload())

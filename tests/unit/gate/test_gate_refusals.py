@@ -83,7 +83,7 @@ def test_a_gate_is_not_ready_under_a_revoked_document(scene, monkeypatch, target
     subject = node.roster.digest if target == "roster" else node.policy.in_force()[0].bundle_digest
     entry = {"target": target, "subject": subject, "reason": "wrong", "at": 1}
     bulletin = Bulletin("demo", REVOCATIONS.name, 1, 1, 2, {"revoked": [entry], "lifted": []})
-    monkeypatch.setattr(node.withdrawn, "current", lambda: Revocations.read(bulletin))
+    monkeypatch.setattr(node.bulletins, "last", lambda _: Revocations.read(bulletin))
     refused(Reason.REVOKED, node.gate.require_ready)
 
 

@@ -60,13 +60,15 @@ export function certificate(envelope, state) {
 function erasure(change, state) {
   const body = is.members("an erasure", change.body, {
     ceremony_id: is.hex(16), epoch: is.positive, key_id: is.keyId, ordered_by: orderedBy, plan: is.digest,
-    policy: is.orEmpty(is.digest), roster: is.digest,
+    policy: is.orEmpty(is.digest), revocations: is.orEmpty(is.digest), roster: is.digest,
   });
   const { custodians } = state.roster;
   signers(change.envelope, custodians, custodians.size);
   need(body.roster === state.roster.digest, "ROSTER", "the erasure was ordered under another roster");
   const policy = state.get("policy")?.digest ?? "";
   need(body.policy === policy, "POLICY", "the custodians have consented under other policies");
+  const revocations = state.get("revocations")?.digest ?? "";
+  need(body.revocations === revocations, "REVOKED", "the custodians have consented under other revocations");
   need(!state.get("cancellation", `${body.ceremony_id}/consent`), "STATE", "a custodian took its consent back");
   const name = `${body.key_id}/${body.epoch}`;
   return {

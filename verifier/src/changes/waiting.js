@@ -16,8 +16,9 @@ export function waited(change, state) {
   // Every quorum has an honest custodian, whose clock has measured the period.
   if (quorum.qualifies(quorum.ids.filter((id) => hasCounted(custodians.get(id))))) {
     const { kept } = state.get("waiting", body.change);
-    if (kept.notice) marks.push(mark("waiting", body.change, null, "over"), ...keptMarks(state, kept));
-    else marks.push(...endOfTransfer(state, body.change));
+    if (!kept.notice) marks.push(...endOfTransfer(state, body.change));
+    else if (state.heirOf(kept.owner.fingerprint)) marks.push(mark("waiting", body.change, null, "cancelled"));
+    else marks.push(mark("waiting", body.change, null, "over"), ...keptMarks(state, kept));
   }
   return { free: true, timeless: true, marks };
 }

@@ -29,6 +29,7 @@ class DataSetCalls:
         node, quorum = self._node, self._node.roster.quorum_of()
         node.restore_state.require_proved()
         node.reader.require_current(int(node.clock()))  # the epoch could have been retired
+        node.gate.require_roster()  # the next one could remove a holder of its seeds
         node.restore_state.require_served(request.key_id, request.epoch)
         epoch = node.epochs.active(request.key_id, request.epoch)
         not_after = end_date(epoch, int(node.clock()))
