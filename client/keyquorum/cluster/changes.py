@@ -73,10 +73,17 @@ class Reading:
 class Changes:
     """The changes of a cluster whose roster has a ``cluster_id``."""
 
-    def __init__(self, connection: Connection, profile: Profile) -> None:
+    def __init__(self, connection: Connection, profile: Profile, after: str = "") -> None:
         self._connection = connection
         self._profile = profile
+        self._after = after
         self._stub = ChangesStub(connection.channel)
+
+    def after(self, digest: str) -> Changes:
+        """The same changes, but :meth:`read` counts only custodians that state this change as decided.
+
+        So no stale or forked quorum can hide what the ledger has before it."""
+        return Changes(self._connection, self._profile, digest)
 
     @property
     def _file(self) -> Path:
@@ -135,7 +142,9 @@ class Changes:
         """:meth:`ask` until a quorum agrees on the newest change of each topic. Raises ``NO_QUORUM``."""
         topics, pauses = tuple(topics), iter(_PAUSES)
         while True:
-            reading = await self.ask(topics, contents=contents)
+            reading = await self.ask(topics, [self._after] if self._after else (), contents=contents)
+            if self._after:
+                _count_only_after(reading.statements, self._after)
             try:
                 reading.statements.agreed("what is in force", lambda each: each.cluster_id)
                 for topic in topics:
@@ -246,6 +255,13 @@ class Changes:
         except (OSError, ValueError):
             return ""
         return found if SHA256_HEX.fullmatch(found) else ""
+
+
+def _count_only_after(statements: Statements, digest: str) -> None:
+    for name, each in list(statements.current.items()):
+        if digest not in each.decided:
+            del statements.current[name]
+            statements.problems[name] = "it does not state the command's change as decided"
 
 
 def _warn_of_left_out(statements: Statements, topics: Sequence[Topic]) -> None:

@@ -146,14 +146,14 @@ async def givers(changes: Changes, name: str, heir: PublicIdentity) -> list[Publ
     return await _identities(changes, found)
 
 
-async def rivals(changes: Changes, about: Description, heir: PublicIdentity) -> list[PublicIdentity]:
-    """The identities that could have the owner's name while their commands did not reach this inherited data set."""
-    holders = heir, *await givers(changes, about.owner, heir)
-    others = [each for each in holders if not await leads_to(changes, each, about.owner_identity)]
-    names = {each.heir_fingerprint: each.heir for each in await steps_from(changes, about.owner_identity.fingerprint)}
-    # Without a second chain, an heir with another name got the owner's name together with the data set.
+async def rivals(changes: Changes, owner: str, signer: PublicIdentity, heir: PublicIdentity) -> list[PublicIdentity]:
+    """The identities that could have the owner's name while their commands did not reach what ``signer`` has signed."""
+    holders = heir, *await givers(changes, owner, heir)
+    others = [each for each in holders if not await leads_to(changes, each, signer)]
+    names = {each.heir_fingerprint: each.heir for each in await steps_from(changes, signer.fingerprint)}
+    # Without a second chain, an heir with another name got the owner's name together with those rights.
     if all(each.fingerprint in names for each in others):
-        return [each for each in others if names[each.fingerprint] == about.owner]
+        return [each for each in others if names[each.fingerprint] == owner]
     return others
 
 

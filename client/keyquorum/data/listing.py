@@ -39,7 +39,7 @@ from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.legacy.revocation_lists import COVERED, revoked
+from keyquorum_core.legacy.revocation_lists import revoked
 
 __all__ = ["Listing", "require_meant", "revocation_report"]
 
@@ -76,7 +76,7 @@ async def require_meant(session: Session, header: DataSetHeader) -> None:
 
 async def _require_undisputed(changes: Changes, about: Description, digest: str, heir: PublicIdentity) -> None:
     """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
-    for other in await rivals(changes, about, heir):
+    for other in await rivals(changes, about.owner, about.owner_identity, heir):
         value = await _data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
         if value is not None and value.owner == about.owner:
             if value.digest:
@@ -295,32 +295,56 @@ class Listing:
         marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
         return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
 
-    async def counts_unlisted(self, name: str, service_id: str) -> bool:
-        """Whether this can be a service of release 0.2 that nothing has revoked or replaced."""
-        marks = [revoked(self._owner.name, service_id)]
-        for identity in (*await self._inherited(), self._owner.identity.public):
-            marks += [ended(identity, service_id), withdrawn(identity, name)]
-        statements = (await self._changes.read([COVERED, *marks])).statements
-        # The cluster has never run that release, or the ledger still lacks its revocations.
-        if not statements.newest(COVERED).digest:
-            return False
-        return not any(statements.newest(each).digest for each in marks)
+    async def versions(self, name: str) -> tuple[ListedService, ...]:
+        """Those of :meth:`services` that an update may follow: no identity of the owner has revoked them in any way."""
+        owner, own, found = self._owner.name, self._owner.identity.public, list[ListedService]()
+        for identity in (*await self._inherited(), own):
+            holders, by_name = [own], list[Topic]()
+            # Another identity could have revoked a service before it was inherited.
+            if identity != own:
+                holders += await givers(self._changes, owner, own)
+                by_name += [withdrawn(each, name) for each in await rivals(self._changes, owner, identity, own)]
+            for version in await self._services_in(replace(self._services(name), identity=identity)):
+                by_id = [revoked(owner, version.id), *(ended(each, version.id) for each in holders)]
+                if not await self._has_any([*by_name, *by_id]):
+                    found.append(version)
+        return tuple(found)
+
+    async def _has_any(self, marks: Sequence[Topic]) -> bool:
+        statements = (await self._changes.read(marks)).statements
+        # A continuation could leave out a revocation.
+        return any(statements.newest(each).digest or statements.is_left_out(each) for each in marks)
 
     async def require_successor(self, name: str, new_id: str, follows: Collection[str]) -> None:
-        """Check that a listed version follows exactly these, and that none has ended.
+        """Check that a listed version is decided, that it follows exactly these, and that none has ended.
 
-        Otherwise withdraw it, and raise ``REVOKED``."""
-        listed = [each.id for each in await self.services(name)]
-        # A list without the new version could be a stale quorum's.
-        if new_id in listed:
-            before = set(listed[: listed.index(new_id)])
-            before |= {each for each in set(follows) - before if await self.counts_unlisted(name, each)}
-            if before == set(follows):
-                return
-        # This only tidies the list: no one has the new version's manifest.
-        with suppress(KeyquorumError), _report() as report:
-            await self.end(report, [new_id], f"the new version of service {name}")
-        raise _has_ended(f"service {name}")
+        Otherwise withdraw it, and raise ``REVOKED`` or ``NO_QUORUM``."""
+        try:
+            await self._require_successor(name, new_id, follows)
+        except KeyquorumError:
+            # This only tidies the list: no one has the new version's manifest.
+            with suppress(KeyquorumError), _report() as report:
+                await self.end(report, [new_id], f"the new version of service {name}")
+            raise
+
+    async def _require_successor(self, name: str, new_id: str, follows: Collection[str]) -> None:
+        empty = self._services(name)
+        reading = await self._changes.read([empty.topic], contents=True)
+        if new_id not in self._value(empty, reading).ids:
+            raise _has_ended(f"service {name}")
+        # A fork could have the new list without a revocation, and each further question could go to a stale quorum.
+        since = self._changes.after(reading.statements.newest(empty.topic).digest)
+        try:
+            listed = [each.id for each in await Listing(self._session, since, self._owner).versions(name)]
+        except UnavailableError as error:
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"the new version of service {name} is not known to be decided, so it replaces nothing",
+                actual=error.message,
+                next_step="Repeat the command when more custodians answer. See `keyquorum cluster status`.",
+            ) from error
+        if new_id not in listed or set(listed[: listed.index(new_id)]) != set(follows):
+            raise _has_ended(f"service {name}")
 
     async def end_versions(self, name: str, ids: Collection[str], new_id: str) -> None:
         """Withdraw ``ids``, and all versions that are inherited, in no list, or listed before the decided ``new_id``.
@@ -365,6 +389,11 @@ class Listing:
         for identity in await self._inherited_for(report):
             with report.attempt():
                 listed |= await self._end_services(report, replace(own, identity=identity))
+        with report.attempt():
+            # The coordinator could delay a part until an update has followed the version that this part ends.
+            if listed and await self.services(name):
+                message = f"the custodians still list a service {name}: another command may have updated it meanwhile"
+                raise StateError(Reason.STATE, message, next_step="Revoke it again.")
         return listed
 
     async def _has_list(self, empty: ServiceValue) -> bool:

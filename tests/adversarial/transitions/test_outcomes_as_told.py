@@ -12,7 +12,6 @@ from keyquorum.admin.operators import revocations
 from keyquorum.cli.operators import revoke
 from keyquorum.cluster.report import newest_outcome, not_known
 from keyquorum.console import signing
-from keyquorum.jobs.services.methods import _predecessors
 from keyquorum_core.changes.delegations import in_ledger
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended
 from keyquorum_core.changes.topics import Topic
@@ -21,7 +20,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
 from tests.adversarial.coordinator import test_nothing_to_change
-from tests.adversarial.ledger.test_owners_changes import lying_list
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.gate import START
 
@@ -61,33 +59,6 @@ def test_two_updates_do_not_end_each_other(coordinator, overtaken):
     if not overtaken:
         asyncio.run(other.end_versions("model", {FIRST}, SECOND))
     assert [each.id for each in asyncio.run(one.services("model"))] == [SECOND]
-
-
-@pytest.mark.parametrize("by", ["no one", "name", "id", "release 0.2"])
-def test_an_update_follows_a_service_of_release_2_only_until_it_is_revoked(coordinator, by):
-    committee, listing, (last, *others) = coordinator.committee, coordinator.listing(), coordinator.names
-    manifest = Mock(issued_at=START, not_after=START + 3600)
-    manifest.service.name = "model"
-
-    def read():
-        stored = [Mock(manifest_sha256=OLD * 2)]
-        return asyncio.run(_predecessors(listing, "model", stored, asyncio.run(listing.services("model"))))
-
-    with pytest.raises(KeyquorumError, match="NOT_FOUND"):
-        read()  # the ledger lacks the revocations of that release
-    enter(committee, *(lying_list(committee, each) for each in others))
-    follows = read()
-    if by == "name":
-        test_nothing_to_change.revoke(listing.end_services, "model")
-    elif by == "id":
-        test_nothing_to_change.revoke(listing.end, [OLD], "it")
-    elif by == "release 0.2":
-        enter(committee, lying_list(committee, last, f"alice/{OLD}"))
-    asyncio.run(listing.service(manifest, FIRST, follows))
-    with nullcontext() if by == "no one" else pytest.raises(KeyquorumError, match="NOT_FOUND"):
-        assert read() == {OLD, FIRST}
-    with nullcontext() if by == "no one" else pytest.raises(KeyquorumError, match="REVOKED"):
-        asyncio.run(listing.require_successor("model", FIRST, follows))
 
 
 def test_a_grant_names_what_its_hidden_attempt_has_replaced(coordinator):

@@ -40,7 +40,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, within
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
 from keyquorum_core.job.artifact import ciphertext_size
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.bundle import bundle_size
@@ -102,9 +102,11 @@ class ServiceMethods:
         listing = await Listing.of(self._session)
         stored = [each for each in await self._stored() if each.name == name and each.state not in ("revoked", EARLIER)]
         # The coordinator could hide a version, so that its secrets stay in use.
+        follows = _predecessors(listing, name, stored, () if listing is None else await listing.versions(name))
+        # One custodian can mark the newest version as revoked. That must not bring back an earlier key or end date.
         listed = () if listing is None else await listing.services(name)
-        follows = await _predecessors(listing, name, stored, listed)
-        last = stored[0] if listing is None else _newest_of(stored, listed)
+        usable = [each for each in stored if _ledger_id(each) in follows]
+        last = stored[0] if listing is None else _newest_of(usable, listed)
         if key is None:
             if last is None:
                 raise wrong("key", f"a key, because no stored version of {name} is confirmed as the newest", "none")
@@ -119,12 +121,6 @@ class ServiceMethods:
                 raise wrong("until", f"an end date, because no version of {name} is confirmed to be in force", "none")
             until = last.not_after
         made = await self._create(found, key, until, stored[0].replicas, follows)
-        if made.state == "pending":
-            raise UnavailableError(
-                Reason.NO_QUORUM,
-                f"the new version of service {name} is not decided yet, so the earlier ones stay in force",
-                next_step="Repeat the command when more custodians answer. See `keyquorum cluster status`.",
-            )
         if listing is None:
             for each in stored:
                 await self.service_revoke(each.id)
@@ -158,6 +154,7 @@ class ServiceMethods:
         # It could delay an update until the service is revoked, or has another key or end date.
         if listing is not None and follows:
             await listing.require_successor(manifest.service.name, revocation_id(subject(payload)), follows)
+            decided = True
         connection = self._session.connection("owner")
         request = pb.CreateServiceRequest(manifest=envelope, bundle=bundle, replicas=replicas)
         stored = await connection.unary(ServicesStub(connection.channel).Create, request)
@@ -300,22 +297,22 @@ class ServiceMethods:
         )
 
 
-async def _predecessors(
+def _predecessors(
     listing: Listing | None, name: str, stored: Sequence[ServiceRecord], listed: Sequence[ListedService]
 ) -> set[str]:
     """The ids of the versions that an update follows. Raises ``NOT_FOUND`` unless a stored one has not ended."""
     ids = {each.id for each in listed}
+    if stored and listing is None:
+        return ids
     # The list alone is not enough: an update that a revocation has stopped can leave its entry there.
+    # Nor is a manifest alone: it could be from another cluster, or the ledger could lack its revocation.
     if any(_ledger_id(each) in ids for each in stored):
         return ids
-    # The coordinator could show a revoked version as one of release 0.2, which is in no list.
-    if stored and (listing is None or await listing.counts_unlisted(name, _ledger_id(stored[0]))):
-        return ids | {_ledger_id(stored[0])}
     if stored or listed:
         raise StateError(
             Reason.NOT_FOUND,
-            f"the custodians confirm no stored version of service {name}. It may have been revoked",
-            next_step=f"If you still need it, run `keyquorum service revoke {name}`, then `keyquorum service create`.",
+            f"the custodians confirm no stored version of service {name}. It may be revoked, or older than an upgrade",
+            next_step="If you still need it, run `keyquorum service create`. Then repeat the update to end the others.",
         )
     step = "Make it with `keyquorum service create`."
     raise StateError(Reason.NOT_FOUND, f"you have no service {name}", next_step=step)

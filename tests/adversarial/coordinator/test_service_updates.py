@@ -1,0 +1,159 @@
+"""No update brings back a revoked service, under any identity (G9). The client, ledger and custodians are real."""
+
+import time
+from dataclasses import replace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.cluster.changes import Changes
+from keyquorum.data.listing import Listing
+from keyquorum.jobs.services.methods import ServiceMethods
+from keyquorum.jobs.services.record import ServiceRecord
+from keyquorum_coordinator.api.access import JobRequests
+from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended
+from keyquorum_core.changes.statement import TopicState
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.service import revocation_id
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_core.operators.roster import RELEASE
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster
+from tests.adversarial.transitions.test_overlapping_commands import delay
+from tests.integration.worker import test_inherited_services
+from tests.support.agents import describe
+from tests.support.scenes.changes import owners_change
+
+older, owners = test_inherited_services.older, test_inherited_services.owners
+TERMS = {"key": "key-1", "until": "1h"}
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    """The coordinator stores this service without a look at the policies."""
+    monkeypatch.setattr(JobRequests, "require_releasable", AsyncMock())
+    return describe(tmp_path / "model", "model")
+
+
+def show_only(monkeypatch, subject):
+    """The coordinator lists this version as active, and no other."""
+    about = {"name": "model", "key_id": "key-1", "epoch": 1, "not_after": int(time.time()) + 9999, "state": "active"}
+    record = ServiceRecord(id="a" * 26, manifest_sha256=subject.hex(), replicas=None, running=(), problem="", **about)
+    monkeypatch.setattr(ServiceMethods, "_stored", AsyncMock(return_value=[record]))
+
+
+async def withdraw(owners, keys, **ending):
+    value = Withdrawal(owner="alice", identity=keys.identity.public, **ending)
+    await owners.enter(owners_change(owners.committee, keys.identity, value))
+
+
+@pytest.mark.parametrize("by", ["name", "id"])
+@pytest.mark.parametrize("revoker", ["the caller", "a giver"])
+async def test_a_recovery_lets_no_update_follow_what_another_identity_has_revoked(
+    owners, folder, monkeypatch, by, revoker
+):
+    lost, second = owners.new("alice"), owners.alice if revoker == "the caller" else owners.new("alice")
+    service = await owners.service(lost)
+    await withdraw(owners, second, **({"service": "model"} if by == "name" else {"ends": (revocation_id(service[1]),)}))
+    if second is not owners.alice:
+        await owners.transfer(second, owners.alice)
+    await owners.transfer(lost, owners.alice, by_operators=True)
+    assert not owners.gate_serves(service)
+    show_only(monkeypatch, service[1])
+    async with connect(owners.scene) as client:
+        await fails(Reason.NOT_FOUND, client.service_update(folder))
+
+
+async def test_no_update_follows_what_was_revoked_as_in_release_2(owners, folder, monkeypatch):
+    service = await owners.service(owners.alice)
+    revocation = GrantRevocation("demo", "alice", revocation_id(service[1])).sign(owners.alice.identity)
+    for node in owners.committee.nodes.values():
+        node.gate.revoked_grants.add(revocation, int(time.time()))
+    await owners.enter()
+    assert not owners.gate_serves(service)
+    show_only(monkeypatch, service[1])
+    async with connect(owners.scene) as client:
+        await fails(Reason.NOT_FOUND, client.service_update(folder))
+
+
+async def test_a_custodian_that_ends_the_newest_version_brings_back_no_earlier_end_date(owners, folder):
+    async with connect(owners.scene) as client:
+        await client.service_create(folder, key="key-1", until="9h")
+        newest = revocation_id(bytes.fromhex((await client.service_create(folder, **TERMS)).manifest_sha256))
+        revocation = GrantRevocation("demo", "alice", newest).sign(owners.alice.identity)
+        owners.committee.nodes["ch-1"].gate.revoked_grants.add(revocation, int(time.time()))
+        await owners.enter()
+        await fails(Reason.MALFORMED, client.service_update(folder))
+
+
+async def test_no_update_follows_a_version_that_is_in_no_list(owners, folder, monkeypatch):
+    """It could be from a pilot cluster or a retired key. Or restored custodians have forgotten its revocation."""
+    async with connect(owners.scene) as client:
+        await client.service_revoke((await client.service_create(folder, **TERMS)).id)
+        show_only(monkeypatch, bytes(32))
+        await fails(Reason.NOT_FOUND, client.service_update(folder, **TERMS))
+
+
+async def test_a_service_from_before_the_upgrade_is_replaced_as_the_error_says(older, folder):
+    async with connect(older) as client:
+        await client.service_create(folder, **TERMS)
+        first = await client.service_update(folder)
+    await next_roster(older, oldest_release=RELEASE)
+    async with connect(older) as client:
+        assert "service create" in (await fails(Reason.NOT_FOUND, client.service_update(folder))).next_step
+        await client.service_create(folder, **TERMS)
+        await client.service_update(folder)
+    mark = ended(older.committee.owner.identity.public, revocation_id(bytes.fromhex(first.manifest_sha256)))
+    assert all(node.changes.newest(mark) for node in older.committee.nodes.values())
+
+
+@pytest.mark.parametrize("first", ["inherited", "dated ahead"])
+async def test_no_update_slips_between_the_parts_of_a_revocation(owners, folder, monkeypatch, first):
+    subject, honest, parts = bytes(32), Listing._withdraw, []
+    if first == "inherited":
+        _, subject = await owners.service(giver := owners.new("bob"), "bob")
+        await owners.transfer(giver, owners.alice)
+        monkeypatch.setenv("KEYQUORUM_FOR", "bob")
+    else:
+        listed = ListedService(revocation_id(subject), int(time.time()) + 60, 2**32)
+        value = ServiceValue(owner="alice", identity=owners.alice.identity.public, name="model", services=(listed,))
+        await owners.enter(owners_change(owners.committee, owners.alice.identity, value))
+    show_only(monkeypatch, subject)
+
+    async def delayed(*given):
+        parts.append(given)
+        if len(parts) == (1 if first == "inherited" else 2):
+            monkeypatch.setattr(client._session, "clock", lambda: time.time() + 62)
+            await client.service_update(folder, **TERMS)
+        await honest(*given)
+
+    monkeypatch.setattr(Listing, "_withdraw", delayed)
+    async with connect(owners.scene) as client:
+        await fails(Reason.STATE, client.service_revoke("model"))
+        await client.service_revoke("model")
+        assert await (await Listing.of(client._session)).services("model") == ()
+
+
+@pytest.mark.parametrize("behind", ["for the marks", "in a fork"])
+async def test_a_stale_quorum_hides_no_revocation_from_a_delayed_update(owners, folder, monkeypatch, behind):
+    """The statements are those of custodians that lack the revocation, and so every decision after it."""
+    honest = Changes._reading
+
+    async def stale(own, question, answer):
+        reading = await honest(own, question, answer)
+        if behind == "in a fork" or mark in question.topics:
+            for found in (reading.statements.valid, reading.statements.current):
+                for name, each in found.items():
+                    topics = tuple(TopicState(mark) if state.tag == mark else state for state in each.topics)
+                    found[name] = replace(each, topics=topics, decided=())
+        return reading
+
+    async def revoke():
+        await client.service_revoke(first.id)
+        monkeypatch.setattr(Changes, "_reading", stale)
+
+    async with connect(owners.scene) as client:
+        first = await client.service_create(folder, **TERMS)
+        mark = ended(owners.alice.identity.public, revocation_id(bytes.fromhex(first.manifest_sha256))).tag
+        delay(monkeypatch, Listing, "service", revoke)
+        await fails(Reason.NO_QUORUM, client.service_update(folder))
+        assert [each.id for each in await client.services()] == [first.id]
