@@ -381,31 +381,41 @@ class Listing:
 
     async def end_services(self, report: Report, name: str) -> bool:
         """Withdraw all services of this name. Returns whether the ledger ever listed one."""
-        own, listed = self._services(name), False
+        own, listed, seen = self._services(name), False, dict[str, str]()
         with report.attempt():
             # An heir has one list for each service's name, whichever owner's name it acts under.
-            if not self._session.profile.principal("owner").actor or await self._has_list(own):
-                listed = await self._end_services(report, own)
+            if not self._session.profile.principal("owner").actor or await self._has_list(own, seen):
+                listed = await self._end_services(report, own, seen)
         for identity in await self._inherited_for(report):
             with report.attempt():
-                listed |= await self._end_services(report, replace(own, identity=identity))
+                listed |= await self._end_services(report, replace(own, identity=identity), seen)
         with report.attempt():
             # The coordinator could delay a part until an update has followed the version that this part ends.
             if listed and await self.services(name):
                 message = f"the custodians still list a service {name}: another command may have updated it meanwhile"
                 raise StateError(Reason.STATE, message, next_step="Revoke it again.")
+        # Those readings could be delayed too, or come from a fork. So all must state that the ended list is the last.
+        if own.topic.tag in seen and not report.is_empty:
+            what = f"the revocation of service {name}"
+            await report.unchanged(self._changes, own.topic, seen[own.topic.tag], what, restricts=True)
         return listed
 
-    async def _has_list(self, empty: ServiceValue) -> bool:
-        value = await self._newest(empty)
+    async def _read_list(self, empty: ServiceValue, seen: dict[str, str]) -> ServiceValue:
+        """The newest list. ``seen`` gets the digest of its change, by the topic's tag."""
+        reading = await self._changes.read([empty.topic], contents=True)
+        seen[empty.topic.tag] = reading.statements.newest(empty.topic).digest
+        return self._value(empty, reading)
+
+    async def _has_list(self, empty: ServiceValue, seen: dict[str, str]) -> bool:
+        value = await self._read_list(empty, seen)
         return value.owner == empty.owner and bool(value.services)
 
-    async def _end_services(self, report: Report, empty: ServiceValue) -> bool:
+    async def _end_services(self, report: Report, empty: ServiceValue, seen: dict[str, str]) -> bool:
         value = Withdrawal(owner=empty.owner, identity=empty.identity, service=empty.name)
         what, now = f"the revocation of service {empty.name}", int(self._session.clock())
         # This comes first, because it needs nothing from the coordinator.
         await self._withdraw(report, value, now, what)
-        listed = (await self._newest(empty)).services
+        listed = (await self._read_list(empty, seen)).services
         if listed:
             # A giver or a thief chooses the dates in its list and its manifest, so only the id surely ends a service.
             value = replace(value, ends=tuple(sorted({each.id for each in listed})))

@@ -12,18 +12,24 @@ from keyquorum.jobs.services.methods import ServiceMethods
 from keyquorum.jobs.services.record import ServiceRecord
 from keyquorum_coordinator.api.access import JobRequests
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended
+from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import RELEASE
+from tests.adversarial.coordinator.test_nothing_to_change import Coordinator, revoke
+from tests.adversarial.promises import test_epochs_in_the_ledger
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster
 from tests.adversarial.transitions.test_overlapping_commands import delay
 from tests.integration.worker import test_inherited_services
 from tests.support.agents import describe
-from tests.support.scenes.changes import owners_change
+from tests.support.ceremonies import refused
+from tests.support.scenes.changes import ask, owners_change
+from tests.support.scenes.transitions import knowing_decided, vouch
 
 older, owners = test_inherited_services.older, test_inherited_services.owners
+five = test_epochs_in_the_ledger.five
 TERMS = {"key": "key-1", "until": "1h"}
 
 
@@ -157,3 +163,57 @@ async def test_a_stale_quorum_hides_no_revocation_from_a_delayed_update(owners, 
         delay(monkeypatch, Listing, "service", revoke)
         await fails(Reason.NO_QUORUM, client.service_update(folder))
         assert [each.id for each in await client.services()] == [first.id]
+
+
+async def test_no_update_slips_between_the_last_readings_of_a_revocation(owners, folder, monkeypatch):
+    """The coordinator delays both withdrawals, and then the question whether the listed version has ended."""
+    made, honest_withdraw, honest_read = [], Listing._withdraw, Changes.read
+    public = owners.alice.identity.public
+
+    async def update():
+        monkeypatch.setattr(other._session, "clock", lambda: time.time() + 2 * len(made))
+        made.append(await other.service_update(folder))
+
+    async def withdraw(own, *given):
+        if own._session is client._session and len(made) < 3:
+            await update()
+        await honest_withdraw(own, *given)
+
+    async def read(own, topics, **how):
+        mark = ended(public, revocation_id(bytes.fromhex(made[-1].manifest_sha256)))
+        if own._connection is client._session.connection("owner") and len(made) == 3 and mark in topics:
+            await update()
+        return await honest_read(own, topics, **how)
+
+    async with connect(owners.scene) as client, connect(owners.scene) as other:
+        made.append(await other.service_create(folder, **TERMS))
+        monkeypatch.setattr(client._services, "_stored", AsyncMock(return_value=made[:]))
+        monkeypatch.setattr(Listing, "_withdraw", withdraw)
+        monkeypatch.setattr(Changes, "read", read)
+        await fails(Reason.NO_QUORUM, client.service_revoke("model"))
+        await client.service_revoke("model")
+        assert await (await Listing.of(client._session)).services("model") == ()
+
+
+@pytest.mark.parametrize("shown", ["no list", "an earlier list"])
+def test_a_fork_hides_no_version_from_a_revocation_that_is_in_force(five, shown):
+    """Two custodians are corrupt, and a third is in their fork. The version is dated after the revocation."""
+    coordinator, now, honest = Coordinator(five), int(five.clock()), five.ids[3:]
+    corrupt, coordinator.names = five.ids[:2], five.ids[:3]
+    if shown == "an earlier list":
+        coordinator.list_services(ListedService("1" * 32, now, now + 3600))
+    hidden, fork = ListedService("2" * 32, now + 60, now + 3600), five.ledger.fork(five.ledger.size)
+    value = ServiceValue(**coordinator.who, name="model", services=(hidden,))
+    five.ledger.enter(listed := owners_change(five, five.owner.identity, value))
+    vouch(five, honest, corrupt)
+    assert knowing_decided(five, listed) == set(honest)
+
+    async def enter_in_both(content, *, restricts):
+        for log, names, keys in ((five.ledger, honest, corrupt), (fork, coordinator.names, ())):
+            log.enter(content)
+            assert not vouch(five, names, keys, log)
+        digest = name_of(content).digest
+        return ask(five, (), [digest]).confirmation(digest, restricts=restricts)
+
+    coordinator.enter = enter_in_both
+    refused(Reason.NO_QUORUM, revoke, coordinator.listing().end_services, "model")
