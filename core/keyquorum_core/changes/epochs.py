@@ -14,6 +14,7 @@ from keyquorum_core.ceremony.checks import check_present
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME
 from keyquorum_core.changes.cancellations import COMPLETED, ceremony_topic, consent_topic, require_not_cancelled
+from keyquorum_core.changes.standing import require_roster_not_revoked, revoked_policies
 from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.members import (
@@ -105,6 +106,7 @@ def judge_certificate(content: bytes, state: State) -> Effect:
     # A quorum of an earlier roster could invent an epoch, and a coordinator could keep a certificate for later.
     check_plan(plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=roster.quorum_of())
     verify_certificate(unverified, certificate, roster)
+    require_roster_not_revoked(state)
     if plan.kind not in MAKING:
         raise RefusedError(Reason.CEREMONY, "the certificate's plan makes no epoch", actual=plan.kind)
     # Two sets that are not deciding could each certify this number.
@@ -153,8 +155,8 @@ class Erasure:
     """The digest of the plan's roster."""
     policy: Annotated[str, text("([0-9a-f]{64})?")] = ""
     """The digest of the newest change of the custodians' policies that the signer has read."""
-    revocations: Annotated[str, text("([0-9a-f]{64})?")] = ""
-    """The same for the list of revocations."""
+    revoked_policies: Annotated[str, text("([0-9a-f]{64})?")] = ""
+    """A digest of the policy bundles that are revoked there. Other revocations must not stop an erasure."""
 
     def __post_init__(self) -> None:
         check_members(self, ERASURE)
@@ -169,14 +171,14 @@ class Erasure:
         return read_members(Erasure, Fields(dict(change.body), ERASURE))
 
 
-def _newest(kind: str, state: State) -> str:
-    found = state.newest(Topic(kind))
+def _newest_policy(state: State) -> str:
+    found = state.newest(Topic("policy"))
     return "" if found is None else found.digest
 
 
 def erasure_of(plan: CeremonyPlan, state: State) -> Bulletin:
     """The change for a plan to destroy an epoch. Custodians that have read the same changes get the same bytes."""
-    read = _newest("policy", state), _newest("revocations", state)
+    read = _newest_policy(state), revoked_policies(state)
     body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest, *read)
     before = state.newest(body.topic) if plan.ordered_by is OrderedBy.POLICY else None
     last_moment = plan.created_at + PLAN_LIFETIME
@@ -207,13 +209,13 @@ def judge_erasure(content: bytes, state: State) -> Effect:
         message = "the erasure was ordered under another roster"
         raise RefusedError(Reason.ROSTER, message, expected=roster.digest, actual=erasure.roster)
     # It could also keep them until a policy forbids the erasure, or hide that policy from a custodian.
-    if erasure.policy != _newest("policy", state):
+    if erasure.policy != _newest_policy(state):
         message = "the custodians have consented under other policies"
-        raise RefusedError(Reason.POLICY, message, expected=_newest("policy", state), actual=erasure.policy)
+        raise RefusedError(Reason.POLICY, message, expected=_newest_policy(state), actual=erasure.policy)
     # The same holds for a revocation of that roster, or of a policy.
-    if erasure.revocations != _newest("revocations", state):
-        message = "the custodians have consented under another list of revocations"
-        raise RefusedError(Reason.REVOKED, message, expected=_newest("revocations", state), actual=erasure.revocations)
+    require_roster_not_revoked(state)
+    if erasure.revoked_policies != revoked_policies(state):
+        raise RefusedError(Reason.REVOKED, "other policies were revoked when the custodians consented")
     # An owner's notice came after the consents. Only operators may erase what owners depend on.
     if erasure.ordered_by is OrderedBy.POLICY:
         require_predecessor(change, state.newest(erasure.topic))

@@ -1,11 +1,12 @@
-"""The marks that the operators' lists leave about owners: who is revoked, and which name has changed hands."""
+"""The marks that the operators' lists leave: what is revoked, and which owner's name has changed hands."""
 
 from __future__ import annotations
 
+import hashlib
 from contextlib import suppress
 from typing import Final
 
-from keyquorum_core.changes.state import State
+from keyquorum_core.changes.state import State, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
@@ -13,21 +14,37 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
 
 __all__ = [
+    "REVOKED_POLICIES",
     "first_named",
     "marks_of",
     "renamed",
     "require_entries_kept",
     "require_not_revoked",
+    "require_roster_not_revoked",
     "revoked",
+    "revoked_policies",
+    "revoked_roster",
 ]
 
 _REVOKED: Final = "revoked"
 _LIFTED: Final = "lifted"
+REVOKED_POLICIES: Final = Topic("revoked-policy", "all")
+"""The mark that means a digest of all revoked policy bundles. It means nothing if there are none."""
 
 
 def revoked(fingerprint: str) -> Topic:
     """The mark of the last list that revoked this owner, or lifted its revocation."""
     return Topic("revoked-owner", fingerprint)
+
+
+def revoked_roster(digest: str) -> Topic:
+    """The same for a roster."""
+    return Topic("revoked-roster", digest)
+
+
+def revoked_policies(state: State) -> str:
+    """What :data:`REVOKED_POLICIES` means."""
+    return _means(REVOKED_POLICIES, state)
 
 
 def first_named(name: str) -> Topic:
@@ -45,6 +62,14 @@ def require_not_revoked(fingerprint: str, state: State) -> None:
     # Someone who has left, or a thief, still has the owner's key.
     if _means(revoked(fingerprint), state) == _REVOKED:
         raise RefusedError(Reason.REVOKED, "the operators revoked this owner", actual=fingerprint)
+
+
+def require_roster_not_revoked(state: State) -> None:
+    """Raises :class:`RefusedError` (``REVOKED``) if the ledger's newest roster is revoked."""
+    digest = roster_in_force(state).digest
+    # The coordinator could keep what its custodians have signed, and withhold the next roster.
+    if _means(revoked_roster(digest), state) == _REVOKED:
+        raise RefusedError(Reason.REVOKED, "the operators revoked the ledger's roster", actual=digest)
 
 
 def require_entries_kept(change: Bulletin, state: State) -> None:
@@ -68,11 +93,14 @@ def marks_of(change: Bulletin, state: State) -> dict[Topic, str]:
 
 
 def _of_revocations(listed: Revocations, state: State) -> dict[Topic, str]:
-    marks = {}
+    marks, topics = {}, {"owner": revoked, "roster": revoked_roster}
     for means, entries in ((_REVOKED, listed.revoked), (_LIFTED, listed.lifted)):
-        for mark in (revoked(subject) for target, subject in entries if target == "owner"):
+        for mark in (topics[target](subject) for target, subject in entries if target in topics):
             if (_means(mark, state) or _LIFTED) != means:
                 marks[mark] = means
+    policies = "".join(sorted(subject for target, subject in listed.revoked if target == "policy"))
+    if (digest := policies and hashlib.sha256(policies.encode()).hexdigest()) != revoked_policies(state):
+        marks[REVOKED_POLICIES] = digest
     return marks
 
 

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Final, TypeAlias, TypeVar, cast
 
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.standing import first_named, renamed, require_not_revoked
+from keyquorum_core.changes.standing import first_named, renamed, require_not_revoked, require_roster_not_revoked
 from keyquorum_core.changes.state import Effect, InForce, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
@@ -416,6 +416,8 @@ def end_period(change: Bulletin, state: State) -> dict[Topic, str] | None:
     try:
         # The coordinator could keep the custodians' words until the operators who have signed are replaced.
         open_transfer(began.content, roster_in_force(state))
+        if Transfer.read(change).by_operators:
+            require_roster_not_revoked(state)
     except RefusedError:
         return None
     return marks

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import replace
 from typing import Any
 
@@ -12,6 +13,7 @@ from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, Cancellat
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure, epoch_topic, key_topic
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.standing import REVOKED_POLICIES, revoked_roster
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.members import write_members
@@ -61,12 +63,12 @@ def erasure(
     signers: tuple[str, ...] = EVERYONE,
     roster: str = FIRST.digest,
     policy: str = "",
-    revocations: str = "",
+    revoked: str = "",
     **members: Any,
 ) -> bytes:
     body, end = (
         write_members(
-            Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster, policy, revocations)
+            Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster, policy, revoked)
         ),
         NOW + 8 * 86400,
     )
@@ -122,13 +124,21 @@ def lists() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     ]
 
 
+def revocations(version: int, subjects: list[tuple[str, str]], replaces: str = "") -> bytes:
+    entries = [{"target": target, "subject": subject, "reason": "stolen", "at": NOW} for target, subject in subjects]
+    body = {"revoked": entries, "lifted": []}
+    change = Bulletin("demo", "revocations", version, NOW, NOW + 1, body, cluster_id=FIRST.digest, replaces=replaces)
+    return sign_bulletin(change, [identity("ann")])
+
+
 def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     key, epoch, older = key_topic("demo"), epoch_topic("demo", 4), "cd" * 32
     fourth, registered, policy = certificate(4, older), notice(1), OrderedBy.POLICY
     after, noticed = name_of(fourth).digest, name_of(registered).digest
     sixth, member = certificate(6, after), EVERYONE[0]
     bundle = Bulletin("demo", "policy", 1, NOW, NOW + 1, {}, cluster_id=FIRST.digest)
-    listed = Bulletin("demo", "revocations", 1, NOW, NOW + 1, {"revoked": [], "lifted": []}, cluster_id=FIRST.digest)
+    gone = [("policy", "b" * 64), ("policy", "a" * 64), ("roster", FIRST.previous)]
+    listed, revoked = revocations(1, gone), hashlib.sha256(b"a" * 64 + b"b" * 64).hexdigest()
     return [
         ("the first roster", sign_roster(FIRST, [identity("ann")]), "ok", {ROSTER: "2", UPGRADED: ""}),
         ("a certificate of an earlier roster", certificate(4, older, roster_digest=FIRST.previous), "CEREMONY", {}),
@@ -169,14 +179,27 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         *lists(),
         ("new policies", sign_bulletin(bundle, [identity("ann")]), "ok", {Topic("policy"): "1"}),
         ("consents under earlier policies", erasure(1, policy), "POLICY", {}),
-        ("new revocations", sign_bulletin(listed, [identity("ann")]), "ok", {Topic("revocations"): "1"}),
+        (
+            "revoked policies, and an earlier roster",
+            listed,
+            "ok",
+            {Topic("revocations"): "1", REVOKED_POLICIES: revoked, revoked_roster(FIRST.previous): "revoked"},
+        ),
         ("consents under earlier revocations", erasure(1, policy, policy=bundle.digest), "REVOKED", {}),
         (
             "consents under the newest policies and revocations",
-            erasure(1, policy, policy=bundle.digest, revocations=listed.digest),
+            erasure(1, policy, policy=bundle.digest, revoked=revoked),
             "ok",
             {epoch_topic("demo", 1): ERASED, **completed("erase 1"), CATALOGUE: "demo/1 erased"},
         ),
+        (
+            "the newest roster is revoked",
+            revocations(2, [*gone, ("roster", FIRST.digest)], name_of(listed).digest),
+            "ok",
+            {Topic("revocations"): "2", revoked_roster(FIRST.digest): "revoked"},
+        ),
+        ("consents of a revoked roster", erasure(2, policy, policy=bundle.digest, revoked=revoked), "REVOKED", {}),
+        ("a certificate of a revoked roster", certificate(9, name_of(sixth).digest), "REVOKED", {}),
     ]
 
 

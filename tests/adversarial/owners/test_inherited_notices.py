@@ -7,6 +7,7 @@ import pytest
 from keyquorum.data.age.recipient import FILE_TYPE, RecipientFile
 from keyquorum.data.age.stanza import Stanza
 from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.transfers import retired
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.errors import Reason
@@ -132,3 +133,13 @@ def test_no_period_ends_under_a_revoked_roster(scene):
     entry = {"target": "roster", "subject": scene.committee.roster.digest, "reason": "stolen", "at": 1}
     enter(scene.committee, scene.order("revocations", {"revoked": [entry], "lifted": []}))
     assert scene.offers() == []
+
+
+@pytest.mark.parametrize("is_newest", [True, False])
+def test_kept_words_end_no_transfer_of_a_revoked_rosters_operators(scene, is_newest):
+    scene.announce(by_operators=True)
+    scene.passes(PERIOD)
+    words, subject = scene.offers(), scene.committee.roster.digest if is_newest else "a" * 64
+    entry = {"target": "roster", "subject": subject, "reason": "stolen", "at": 1}
+    enter(scene.committee, scene.order("revocations", {"revoked": [entry], "lifted": []}), *words)
+    assert (scene.node.changes.newest(retired(scene.hospital.identity.public.fingerprint)) is None) == is_newest

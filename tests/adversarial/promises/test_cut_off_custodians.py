@@ -200,3 +200,20 @@ def test_consents_from_before_a_revocation_erase_nothing(committee, target):
     revoke(committee, target, digest_of(committee, target))
     enter(committee, merge(list(consents.values())))
     assert epochs(committee) != [(1, "destroyed")]
+
+
+@pytest.mark.parametrize("target", ["roster", "owner"])
+def test_another_revocation_between_the_consents_stops_no_erasure(committee, target):
+    destroy = Destroy(committee, "key-1", 1).approve()
+    destroy.propose_one("ch-1")
+    revoke(committee, target, "a" * 64)
+    enter(committee, merge(list(destroy.propose().consents.values())))
+    assert epochs(committee) == [(1, "destroyed")]
+
+
+def test_a_certificate_from_before_its_rosters_revocation_activates_nothing(committee):
+    certificate = Make.rotate(committee, "key-1").confirm().certificate
+    revoke(committee, "roster", committee.roster.digest)
+    enter(committee, certificate)
+    assert (1, "active") in epochs(committee)
+    assert (2, "active") not in epochs(committee)

@@ -1,4 +1,5 @@
 // Changes that operators and custodians sign (bulletin.md, revocations.md, changes.md, ledger.md).
+import { sha256 } from "../encoding/bytes.js";
 import * as is from "../encoding/shapes.js";
 import { KiB, parseIdentity, signedBy, signers } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
@@ -55,10 +56,14 @@ function revocations(change, state) {
   marks[0].kept = revoked;
   for (const means of ["revoked", "lifted"]) {
     for (const { target, subject } of body[means]) {
-      if (target !== "owner" || state.isRevoked(subject) === (means === "revoked")) continue;
-      marks.push(mark("revoked-owner", subject, null, means));
+      if (target !== "owner" && target !== "roster") continue;
+      if (state.isRevoked(subject, target) === (means === "revoked")) continue;
+      marks.push(mark(`revoked-${target}`, subject, null, means));
     }
   }
+  const policies = body.revoked.filter(({ target }) => target === "policy").map(({ subject }) => subject);
+  const digest = policies.length ? sha256(Buffer.from(policies.sort().join(""))) : "";
+  if (digest !== state.revokedPolicies()) marks.push(mark("revoked-policy", "all", null, digest));
   return { marks };
 }
 

@@ -45,6 +45,7 @@ export function certificate(envelope, state) {
   // Two sets that cannot decide could each certify the same number.
   need(quorum.decides([...present.keys()]), "CEREMONY", "the signers are no deciding set");
   signers(envelope, present, present.size);
+  need(!state.isRevoked(digest, "roster"), "REVOKED", "the roster is revoked");
 
   const before = state.get("key", plan.key_id);
   const [first, last] = before ? before.means.split("-").map(Number) : [plan.epoch, 0];
@@ -60,15 +61,15 @@ export function certificate(envelope, state) {
 function erasure(change, state) {
   const body = is.members("an erasure", change.body, {
     ceremony_id: is.hex(16), epoch: is.positive, key_id: is.keyId, ordered_by: orderedBy, plan: is.digest,
-    policy: is.orEmpty(is.digest), revocations: is.orEmpty(is.digest), roster: is.digest,
+    policy: is.orEmpty(is.digest), revoked_policies: is.orEmpty(is.digest), roster: is.digest,
   });
   const { custodians } = state.roster;
   signers(change.envelope, custodians, custodians.size);
   need(body.roster === state.roster.digest, "ROSTER", "the erasure was ordered under another roster");
   const policy = state.get("policy")?.digest ?? "";
   need(body.policy === policy, "POLICY", "the custodians have consented under other policies");
-  const revocations = state.get("revocations")?.digest ?? "";
-  need(body.revocations === revocations, "REVOKED", "the custodians have consented under other revocations");
+  need(!state.isRevoked(body.roster, "roster"), "REVOKED", "the roster is revoked");
+  need(body.revoked_policies === state.revokedPolicies(), "REVOKED", "other policies were revoked at the consents");
   need(!state.get("cancellation", `${body.ceremony_id}/consent`), "STATE", "a custodian took its consent back");
   const name = `${body.key_id}/${body.epoch}`;
   return {

@@ -30,8 +30,12 @@ export class State {
     return this.#digests.has(digest);
   }
 
-  isRevoked(fingerprint) {
-    return this.get("revoked-owner", fingerprint)?.means === "revoked";
+  isRevoked(subject, target = "owner") {
+    return this.get(`revoked-${target}`, subject)?.means === "revoked";
+  }
+
+  revokedPolicies() {
+    return this.get("revoked-policy", "all")?.means ?? "";
   }
 
   /** The fingerprint of a retired identity's heir. */

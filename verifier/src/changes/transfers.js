@@ -72,11 +72,11 @@ export function endOfTransfer(state, digest) {
   return marks;
 }
 
-/** Whether the operators of the newest roster have signed this transfer. */
+/** Whether the operators of the newest roster have signed this transfer, and that roster is not revoked. */
 function isStillOrdered(change, state) {
   try {
     signedByOperators(change, state);
-    return true;
+    return !state.isRevoked(state.roster.digest, "roster");
   } catch (error) {
     if (!(error instanceof Refusal)) throw error;
     return false;
