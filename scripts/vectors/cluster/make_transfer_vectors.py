@@ -116,16 +116,31 @@ def _one_name() -> list[_Row]:
     ]
 
 
-def _replaced_operators() -> list[_Row]:
+def _replaced_operators(listed: bytes) -> list[_Row]:
     value, (a, b, *_) = replace(_offer("gina", "gina", "bob", "bob"), by_operators=True), FIRST.custodians
     ordered, operators = transfer(value, "ann"), (Operator("per", identity("per").public),)
     later = replace(FIRST, version=3, previous=FIRST.digest, first_roster=FIRST.digest, operators=operators)
+    again, entry = (
+        transfer(value, "per", ordered),
+        {"target": "roster", "subject": later.digest, "reason": "stolen", "at": NOW},
+    )
+    ending = change("revocations", {"revoked": [entry], "lifted": []}, "per", replaces=name_of(listed).digest)
     return [
         ("an operator's last order", ordered, "ok", {value.topic: "", _mark(ordered): f"waiting {BOB.fingerprint}"}),
         _accepts("the last order: accepted", ordered),
         _counts("the last order: counted once", ordered, a.id, {}),
         ("the operator is replaced", sign_roster(later, [identity("ann"), identity("per")]), "ok", {ROSTER: "3"}),
         _counts("the last order: cancelled", ordered, b.id, {_mark(ordered): "cancelled"}),
+        ("the new operator's order", again, "ok", {value.topic: "", _mark(again): f"waiting {BOB.fingerprint}"}),
+        _accepts("the new order: accepted", again),
+        _counts("the new order: counted once", again, a.id, {}),
+        (
+            "its roster is revoked",
+            ending,
+            "ok",
+            {Topic("revocations"): "1", standing.revoked_roster(later.digest): "revoked"},
+        ),
+        _counts("the new order: cancelled", again, b.id, {_mark(again): "cancelled"}),
     ]
 
 
@@ -223,7 +238,7 @@ def ledger() -> list[_Row]:
             {Topic("members"): "1", standing.renamed("alice"): "bb" * 32},
         ),
         *_one_name(),
-        *_replaced_operators(),
+        *_replaced_operators(revocations([], [alice], revoke)),
     ]
 
 
