@@ -14,7 +14,7 @@ from keyquorum_core.ceremony.checks import check_present
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME
 from keyquorum_core.changes.cancellations import COMPLETED, ceremony_topic, consent_topic, require_not_cancelled
-from keyquorum_core.changes.standing import require_roster_not_revoked, revoked_policies
+from keyquorum_core.changes.standing import REVOKED_POLICIES, require_roster_not_revoked, revoked_roster
 from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.members import (
@@ -156,7 +156,9 @@ class Erasure:
     policy: Annotated[str, text("([0-9a-f]{64})?")] = ""
     """The digest of the newest change of the custodians' policies that the signer has read."""
     revoked_policies: Annotated[str, text("([0-9a-f]{64})?")] = ""
-    """A digest of the policy bundles that are revoked there. Other revocations must not stop an erasure."""
+    """The same for the lists that revoke a policy bundle, or lift that. Other revocations must not stop an erasure."""
+    revoked_roster: Annotated[str, text("([0-9a-f]{64})?")] = ""
+    """The same for the lists that revoke the plan's roster, or lift that."""
 
     def __post_init__(self) -> None:
         check_members(self, ERASURE)
@@ -171,14 +173,19 @@ class Erasure:
         return read_members(Erasure, Fields(dict(change.body), ERASURE))
 
 
-def _newest_policy(state: State) -> str:
-    found = state.newest(Topic("policy"))
+def _newest(topic: Topic, state: State) -> str:
+    found = state.newest(topic)
     return "" if found is None else found.digest
+
+
+def _revocations(roster: str, state: State) -> tuple[str, str]:
+    """Digests, not meanings: a lift restores the meaning, and must not bring earlier consents back."""
+    return _newest(REVOKED_POLICIES, state), _newest(revoked_roster(roster), state)
 
 
 def erasure_of(plan: CeremonyPlan, state: State) -> Bulletin:
     """The change for a plan to destroy an epoch. Custodians that have read the same changes get the same bytes."""
-    read = _newest_policy(state), revoked_policies(state)
+    read = _newest(Topic("policy"), state), *_revocations(plan.roster_digest, state)
     body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest, *read)
     before = state.newest(body.topic) if plan.ordered_by is OrderedBy.POLICY else None
     last_moment = plan.created_at + PLAN_LIFETIME
@@ -209,13 +216,13 @@ def judge_erasure(content: bytes, state: State) -> Effect:
         message = "the erasure was ordered under another roster"
         raise RefusedError(Reason.ROSTER, message, expected=roster.digest, actual=erasure.roster)
     # It could also keep them until a policy forbids the erasure, or hide that policy from a custodian.
-    if erasure.policy != _newest_policy(state):
+    if erasure.policy != _newest(Topic("policy"), state):
         message = "the custodians have consented under other policies"
-        raise RefusedError(Reason.POLICY, message, expected=_newest_policy(state), actual=erasure.policy)
+        raise RefusedError(Reason.POLICY, message, expected=_newest(Topic("policy"), state), actual=erasure.policy)
     # The same holds for a revocation of that roster, or of a policy.
     require_roster_not_revoked(state)
-    if erasure.revoked_policies != revoked_policies(state):
-        raise RefusedError(Reason.REVOKED, "other policies were revoked when the custodians consented")
+    if (erasure.revoked_policies, erasure.revoked_roster) != _revocations(roster.digest, state):
+        raise RefusedError(Reason.REVOKED, "the custodians have consented under other revocations")
     # An owner's notice came after the consents. Only operators may erase what owners depend on.
     if erasure.ordered_by is OrderedBy.POLICY:
         require_predecessor(change, state.newest(erasure.topic))

@@ -22,7 +22,6 @@ __all__ = [
     "require_not_revoked",
     "require_roster_not_revoked",
     "revoked",
-    "revoked_policies",
     "revoked_roster",
 ]
 
@@ -40,11 +39,6 @@ def revoked(fingerprint: str) -> Topic:
 def revoked_roster(digest: str) -> Topic:
     """The same for a roster."""
     return Topic("revoked-roster", digest)
-
-
-def revoked_policies(state: State) -> str:
-    """What :data:`REVOKED_POLICIES` means."""
-    return _means(REVOKED_POLICIES, state)
 
 
 def first_named(name: str) -> Topic:
@@ -99,7 +93,7 @@ def _of_revocations(listed: Revocations, state: State) -> dict[Topic, str]:
             if (_means(mark, state) or _LIFTED) != means:
                 marks[mark] = means
     policies = "".join(sorted(subject for target, subject in listed.revoked if target == "policy"))
-    if (digest := policies and hashlib.sha256(policies.encode()).hexdigest()) != revoked_policies(state):
+    if (digest := policies and hashlib.sha256(policies.encode()).hexdigest()) != _means(REVOKED_POLICIES, state):
         marks[REVOKED_POLICIES] = digest
     return marks
 

@@ -63,12 +63,12 @@ def erasure(
     signers: tuple[str, ...] = EVERYONE,
     roster: str = FIRST.digest,
     policy: str = "",
-    revoked: str = "",
+    revoked: tuple[str, ...] = (),
     **members: Any,
 ) -> bytes:
     body, end = (
         write_members(
-            Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster, policy, revoked)
+            Erasure("demo", epoch, fixed("plan").hex(), by, ceremony(f"erase {epoch}"), roster, policy, *revoked)
         ),
         NOW + 8 * 86400,
     )
@@ -124,9 +124,9 @@ def lists() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     ]
 
 
-def revocations(version: int, subjects: list[tuple[str, str]], replaces: str = "") -> bytes:
+def revocations(version: int, subjects: list[tuple[str, str]], replaces: str = "", *, lifts: bool = False) -> bytes:
     entries = [{"target": target, "subject": subject, "reason": "stolen", "at": NOW} for target, subject in subjects]
-    body = {"revoked": entries, "lifted": []}
+    body = {"revoked": [] if lifts else entries, "lifted": entries if lifts else []}
     change = Bulletin("demo", "revocations", version, NOW, NOW + 1, body, cluster_id=FIRST.digest, replaces=replaces)
     return sign_bulletin(change, [identity("ann")])
 
@@ -139,6 +139,10 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     bundle = Bulletin("demo", "policy", 1, NOW, NOW + 1, {}, cluster_id=FIRST.digest)
     gone = [("policy", "b" * 64), ("policy", "a" * 64), ("roster", FIRST.previous)]
     listed, revoked = revocations(1, gone), hashlib.sha256(b"a" * 64 + b"b" * 64).hexdigest()
+    first, everything = name_of(listed).digest, [*gone, ("roster", FIRST.digest)]
+    ending = revocations(2, everything, first)
+    lifting = revocations(3, everything, name_of(ending).digest, lifts=True)
+    lift, lifted = name_of(lifting).digest, {revoked_roster(each): "lifted" for each in (FIRST.previous, FIRST.digest)}
     return [
         ("the first roster", sign_roster(FIRST, [identity("ann")]), "ok", {ROSTER: "2", UPGRADED: ""}),
         ("a certificate of an earlier roster", certificate(4, older, roster_digest=FIRST.previous), "CEREMONY", {}),
@@ -188,18 +192,32 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ("consents under earlier revocations", erasure(1, policy, policy=bundle.digest), "REVOKED", {}),
         (
             "consents under the newest policies and revocations",
-            erasure(1, policy, policy=bundle.digest, revoked=revoked),
+            erasure(1, policy, policy=bundle.digest, revoked=(first,)),
             "ok",
             {epoch_topic("demo", 1): ERASED, **completed("erase 1"), CATALOGUE: "demo/1 erased"},
         ),
         (
             "the newest roster is revoked",
-            revocations(2, [*gone, ("roster", FIRST.digest)], name_of(listed).digest),
+            ending,
             "ok",
             {Topic("revocations"): "2", revoked_roster(FIRST.digest): "revoked"},
         ),
-        ("consents of a revoked roster", erasure(2, policy, policy=bundle.digest, revoked=revoked), "REVOKED", {}),
+        ("consents of a revoked roster", erasure(2, policy, policy=bundle.digest, revoked=(first,)), "REVOKED", {}),
         ("a certificate of a revoked roster", certificate(9, name_of(sixth).digest), "REVOKED", {}),
+        ("all is lifted", lifting, "ok", {Topic("revocations"): "3", REVOKED_POLICIES: "", **lifted}),
+        (
+            "consents before a policy's lift",
+            erasure(6, policy, policy=bundle.digest, revoked=("", lift)),
+            "REVOKED",
+            {},
+        ),
+        ("consents before the roster's lift", erasure(6, policy, policy=bundle.digest, revoked=(lift,)), "REVOKED", {}),
+        (
+            "consents after the lifts",
+            erasure(6, policy, policy=bundle.digest, revoked=(lift, lift)),
+            "ok",
+            {epoch_topic("demo", 6): ERASED, **completed("erase 6"), CATALOGUE: "demo/6 erased"},
+        ),
     ]
 
 

@@ -202,6 +202,21 @@ def test_consents_from_before_a_revocation_erase_nothing(committee, target):
     assert epochs(committee) != [(1, "destroyed")]
 
 
+@pytest.mark.parametrize("target", ["roster", "policy"])
+def test_only_new_consents_erase_an_epoch_after_a_lift(committee, target):
+    kept, subject = Destroy(committee, "key-1", 1).approve().propose().consents, digest_of(committee, target)
+    revoke(committee, target, subject)
+    now, before = committee.clock.now, committee.nodes["ch-1"].bulletins.digest("revocations")
+    body = {"revoked": [], "lifted": [{"target": target, "subject": subject, "reason": "found", "at": now}]}
+    lift = Bulletin(
+        "demo", "revocations", 2, now, now + DAY, body, cluster_id=committee.roster.cluster_id, replaces=before
+    )
+    enter(committee, sign_bulletin(lift, [committee.operator.identity]), merge(list(kept.values())))
+    assert epochs(committee) == [(1, "active")]
+    enter(committee, merge(list(Destroy(committee, "key-1", 1).approve().propose().consents.values())))
+    assert epochs(committee) == [(1, "destroyed")]
+
+
 @pytest.mark.parametrize("target", ["roster", "owner"])
 def test_another_revocation_between_the_consents_stops_no_erasure(committee, target):
     destroy = Destroy(committee, "key-1", 1).approve()

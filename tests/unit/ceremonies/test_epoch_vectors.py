@@ -40,7 +40,8 @@ def test_the_signed_bytes_are_pinned():
     digest = hashlib.sha256(plan.to_payload()).hexdigest()
     assert erasure_of(plan, ledger).payload().decode() == (
         f'{{"body":{{"ceremony_id":"{plan.ceremony_id}","epoch":4,"key_id":"demo","ordered_by":"policy",'
-        f'"plan":"{digest}","policy":"","revoked_policies":"","roster":"{plan.roster_digest}"}},"cluster":"demo",'
+        f'"plan":"{digest}","policy":"","revoked_policies":"","revoked_roster":"",'
+        f'"roster":"{plan.roster_digest}"}},"cluster":"demo",'
         f'"cluster_id":"{ledger.cluster_id}","expires_at":1800691200,"issued_at":1800000000,"kind":"erasure",'
         f'"last_moment":1800691200,"replaces":"{noticed.digest}","version":1}}'
     )

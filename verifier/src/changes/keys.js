@@ -61,7 +61,8 @@ export function certificate(envelope, state) {
 function erasure(change, state) {
   const body = is.members("an erasure", change.body, {
     ceremony_id: is.hex(16), epoch: is.positive, key_id: is.keyId, ordered_by: orderedBy, plan: is.digest,
-    policy: is.orEmpty(is.digest), revoked_policies: is.orEmpty(is.digest), roster: is.digest,
+    policy: is.orEmpty(is.digest), revoked_policies: is.orEmpty(is.digest), revoked_roster: is.orEmpty(is.digest),
+    roster: is.digest,
   });
   const { custodians } = state.roster;
   signers(change.envelope, custodians, custodians.size);
@@ -69,7 +70,9 @@ function erasure(change, state) {
   const policy = state.get("policy")?.digest ?? "";
   need(body.policy === policy, "POLICY", "the custodians have consented under other policies");
   need(!state.isRevoked(body.roster, "roster"), "REVOKED", "the roster is revoked");
-  need(body.revoked_policies === state.revokedPolicies(), "REVOKED", "other policies were revoked at the consents");
+  const last = (kind, name) => state.get(kind, name)?.digest ?? "";
+  need(body.revoked_policies === last("revoked-policy", "all"), "REVOKED", "the revoked policies have changed");
+  need(body.revoked_roster === last("revoked-roster", body.roster), "REVOKED", "the roster was revoked meanwhile");
   need(!state.get("cancellation", `${body.ceremony_id}/consent`), "STATE", "a custodian took its consent back");
   const name = `${body.key_id}/${body.epoch}`;
   return {
