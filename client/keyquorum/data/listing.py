@@ -400,14 +400,15 @@ class Listing:
             await report.unchanged(self._changes, own.topic, seen[own.topic.tag], what, restricts=True)
         return listed
 
-    async def _read_list(self, empty: ServiceValue, seen: dict[str, str]) -> ServiceValue:
-        """The newest list. ``seen`` gets the digest of its change, by the topic's tag."""
+    async def _read_list(self, empty: ServiceValue, seen: dict[str, str]) -> tuple[ServiceValue, bool]:
+        """The newest list, and whether a custodian keeps a lost one. ``seen`` gets its digest, by the topic's tag."""
         reading = await self._changes.read([empty.topic], contents=True)
         seen[empty.topic.tag] = reading.statements.newest(empty.topic).digest
-        return self._value(empty, reading)
+        is_lost = any(each.topic(empty.topic.tag).kept for each in reading.statements.valid.values())
+        return self._value(empty, reading), is_lost
 
     async def _has_list(self, empty: ServiceValue, seen: dict[str, str]) -> bool:
-        value = await self._read_list(empty, seen)
+        value, _ = await self._read_list(empty, seen)
         return value.owner == empty.owner and bool(value.services)
 
     async def _end_services(self, report: Report, empty: ServiceValue, seen: dict[str, str]) -> bool:
@@ -415,8 +416,13 @@ class Listing:
         what, now = f"the revocation of service {empty.name}", int(self._session.clock())
         # This comes first, because it needs nothing from the coordinator.
         await self._withdraw(report, value, now, what)
-        listed = (await self._read_list(empty, seen)).services
-        if listed:
+        found, is_lost = await self._read_list(empty, seen)
+        # A list that a continuation has left out could still enter, until another one takes its place.
+        if is_lost and (found.owner, empty.identity) == (empty.owner, self._owner.identity.public):
+            with report.attempt():
+                await self._update(report, empty, lambda same, _: same, what)
+                found, _ = await self._read_list(empty, seen)
+        if listed := found.services:
             # A giver or a thief chooses the dates in its list and its manifest, so only the id surely ends a service.
             value = replace(value, ends=tuple(sorted({each.id for each in listed})))
             # A service can be dated ahead of this machine's clock.

@@ -189,7 +189,7 @@ class Statements:
 
     def absence(self, topic: Topic) -> Confirmation:
         """As :meth:`confirmation_as_newest`, for the fact that a topic in the question has no change."""
-        missing = self._missing(lambda each: "it knows a change" if each.topic(topic.tag).newest else "")
+        missing = self._missing(lambda each: _why_not_absent(each, topic))
         if not missing:
             return Confirmation(Outcome.IN_FORCE, {}, applied=True)
         if any(each.topic(topic.tag).newest for each in self.valid.values()) or not self._stated(lambda _: True):
@@ -267,6 +267,14 @@ def _why_not(statement: Statement, digest: str, *, restricts: bool) -> str:
     if digest in statement.held_back:
         return HELD_BACK
     return ""
+
+
+def _why_not_absent(statement: Statement, topic: Topic) -> str:
+    state = statement.topic(topic.tag)
+    if state.newest:
+        return "it knows a change"
+    # The coordinator could leave a topic's first change out of a continuation, and enter it after this answer.
+    return "it keeps a change that the ledger has lost" if state.kept else ""
 
 
 def _words(topic: Topic) -> str:

@@ -25,11 +25,11 @@ from tests.adversarial.transitions.test_overlapping_commands import delay
 from tests.integration.worker import test_inherited_services
 from tests.support.agents import describe
 from tests.support.ceremonies import refused
-from tests.support.scenes.changes import ask, owners_change
-from tests.support.scenes.transitions import knowing_decided, vouch
+from tests.support.scenes.changes import ask, enter, owners_change
+from tests.support.scenes.transitions import approve, continue_log, knowing_decided, vouch, withhold_decisions
 
 older, owners = test_inherited_services.older, test_inherited_services.owners
-five = test_epochs_in_the_ledger.five
+committee, five = test_epochs_in_the_ledger.committee, test_epochs_in_the_ledger.five
 TERMS = {"key": "key-1", "until": "1h"}
 
 
@@ -217,3 +217,26 @@ def test_a_fork_hides_no_version_from_a_revocation_that_is_in_force(five, shown)
 
     coordinator.enter = enter_in_both
     refused(Reason.NO_QUORUM, revoke, coordinator.listing().end_services, "model")
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_revocation_voids_a_list_that_a_continuation_has_left_out(committee, is_first):
+    """The lost version is dated after the revocation."""
+    coordinator, now, old = Coordinator(committee), int(committee.clock()), committee.ledger
+    if not is_first:
+        coordinator.list_services(ListedService("1" * 32, now, now + 3600))
+    withhold_decisions(committee)
+    coordinator.list_services(ListedService("2" * 32, now + 60, now + 3600))
+    *before, lost = sorted(old.contents)
+    continue_log(committee, old.checkpoint().checkpoint, before)
+    vouch(committee)
+    for node in committee.nodes.values():
+        approve(node, "continuation")
+    vouch(committee)
+    committee.clock.now += 1
+    deceived = coordinator.listing()
+    deceived._update = AsyncMock()  # the coordinator withholds the new list
+    refused(Reason.NO_QUORUM, revoke, deceived.end_services, "model")
+    revoke(coordinator.listing().end_services, "model")
+    enter(committee, old.contents[lost])
+    assert committee.nodes["ch-1"].changes.index_of(name_of(old.contents[lost]).digest) is None
