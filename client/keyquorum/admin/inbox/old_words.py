@@ -1,6 +1,6 @@
 """Keeps the requests whose keys were replaced out of a plan (docs/spec/joining.md, "What a member believes").
 
-``cluster.yaml`` can still have their words, and the board can show them for ever. Their keys may have been stolen.
+``cluster.yaml`` can still have their words, and the board can keep them. Their keys may have been stolen.
 """
 
 from __future__ import annotations
