@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
-from keyquorum_core.changes import cancellations, decided, epochs, handover, owners, standing, transfers, waiting
+from keyquorum_core.changes import cancellations, decided, epochs, handover, operators_lists, owners, transfers, waiting
 from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import peek_type
@@ -186,8 +186,8 @@ def _judge_operators(content: bytes, change: Bulletin, state: State) -> Effect:
     )
     require_predecessor(change, state.newest(topic))
     require_in_time(change, state)
-    standing.require_entries_kept(change, state)
-    return Effect(topic, change.digest, str(change.version), standing.marks_of(change, state))
+    operators_lists.require_entries_kept(change, state)
+    return Effect(topic, change.digest, str(change.version), operators_lists.marks_of(change, state))
 
 
 # -- the table ---------------------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ __all__ = [
     "Effect",
     "InForce",
     "State",
+    "meaning",
     "require_in_time",
     "require_predecessor",
     "roster_in_force",
@@ -71,6 +72,12 @@ class State(Protocol):
         """The highest time in any change leaf so far, in unix seconds."""
 
     def newest(self, topic: Topic) -> InForce | None: ...
+
+
+def meaning(topic: Topic, state: State) -> str:
+    """Empty if the topic has no change."""
+    found = state.newest(topic)
+    return "" if found is None else found.means
 
 
 def roster_in_force(state: State) -> Roster:

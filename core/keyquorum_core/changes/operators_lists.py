@@ -1,0 +1,62 @@
+"""The rules for the operators' lists of revocations and of members. They set the marks of :mod:`.standing`."""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+from typing import Final
+
+from keyquorum_core.changes.standing import REVOKED, REVOKED_POLICIES, first_named, renamed, revoked, revoked_roster
+from keyquorum_core.changes.state import State, meaning
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.errors import MalformedError
+from keyquorum_core.joining.documents import MEMBERS, listed_owners
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
+from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
+
+__all__ = ["marks_of", "require_entries_kept"]
+
+_LIFTED: Final = "lifted"
+
+
+def require_entries_kept(change: Bulletin, state: State) -> None:
+    """Raises :class:`RefusedError` (``ROLLBACK``) for a list of revocations that drops an entry of the one in force."""
+    before = state.newest(Topic(REVOCATIONS.name)) if change.kind == REVOCATIONS.name else None
+    if before is None:
+        return
+    # A new or restored custodian takes only the newest list, so it would not see what is missing.
+    with suppress(MalformedError):
+        check_follows(Revocations.read(peek_bulletin(before.content)), Revocations.read(change))
+
+
+def marks_of(change: Bulletin, state: State) -> dict[Topic, str]:
+    """The marks of a valid change of the operators. A body that no custodian would accept leaves none."""
+    with suppress(MalformedError):
+        if change.kind == REVOCATIONS.name:
+            return _of_revocations(Revocations.read(change), state)
+        if change.kind == MEMBERS:
+            return _of_members(change, state)
+    return {}
+
+
+def _of_revocations(listed: Revocations, state: State) -> dict[Topic, str]:
+    marks, topics = {}, {"owner": revoked, "roster": revoked_roster}
+    for means, entries in ((REVOKED, listed.revoked), (_LIFTED, listed.lifted)):
+        for mark in (topics[target](subject) for target, subject in entries if target in topics):
+            if (meaning(mark, state) or _LIFTED) != means:
+                marks[mark] = means
+    policies = "".join(sorted(subject for target, subject in listed.revoked if target == "policy"))
+    if (digest := policies and hashlib.sha256(policies.encode()).hexdigest()) != meaning(REVOKED_POLICIES, state):
+        marks[REVOKED_POLICIES] = digest
+    return marks
+
+
+def _of_members(change: Bulletin, state: State) -> dict[Topic, str]:
+    marks = {}
+    for name, request in sorted(listed_owners(change.body)):
+        first = meaning(first_named(name), state)
+        if not first:
+            marks[first_named(name)] = request
+        elif request != (meaning(renamed(name), state) or first):
+            marks[renamed(name)] = request
+    return marks
