@@ -63,7 +63,7 @@ def _services(owner: Identity, model: ServiceRow, group: int) -> _Made:
     for number in range(GROUP * (group + 1), GROUP * (group + 2)):
         one = replace(signed, options=options, not_after=signed.not_after - number, nonce=secrets.token_hex(16))
         payload, envelope = manifest.payload(one), manifest.sign_manifest(one, owner)
-        listed.append(ListedService(revocation_id(manifest.subject(payload)), one.issued_at, one.not_after))
+        listed.append(ListedService(revocation_id(manifest.subject(payload)), one.not_after))
         row = ServiceRow(service_id=manifest.job_id(payload), owner="alice", number=number, name=name, key_id=KEY)
         row.epoch, row.not_after, row.revoked, row.problem = one.epoch, one.not_after, False, ""
         row.manifest, row.bundle = envelope, model.bundle

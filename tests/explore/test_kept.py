@@ -45,8 +45,10 @@ DEFENCES = {
         "certificates", UNDONE, Kept._is_new, "epoch > peek", "epoch != peek", "make epoch 4, continue, sign"
     ),
     "only a later time ends a time": (
-        "services", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False",
-        "withdraw for a later date, continue, sign",
+        "unlisted grants", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False", "grant later, continue, sign"
+    ),
+    "a lost revocation stops a withheld list": (
+        "services", UNDONE, Rights.require_service, "each.means != lists[0].means", "False", "withdraw, continue, sign"
     ),
     "only a refusal ends a refusal": (
         "approvals", UNDONE, Kept._supersedes, "if kept.means.startswith(REFUSED)", "if False", "refuse, continue, sign"

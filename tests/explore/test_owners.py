@@ -11,8 +11,8 @@ from contextlib import closing
 import pytest
 
 from keyquorum.cluster.heirs import earlier_identities
-from keyquorum.data.listing import Listing
-from keyquorum_core.changes.owners import DataSetValue, OwnerValue, ServiceValue
+from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum_core.changes.owners import DataSetValue, OwnerValue, ServiceValue, Withdrawal
 from keyquorum_core.changes.transfers import walk_givers
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.control import Control
@@ -37,21 +37,15 @@ DEFENCES = {
         121, DataSetValue._inherited, "else set()", "else set(before.grants)",
         "forge_grants transfer remove forge_grants",
     ),
-    "an heir moves no service": (
-        1045, ServiceValue.effect, " and before.owner == self.owner", "",
-        "forge_services transfer create update forge_services",
-    ),
     "an entry must be true": (283, Rights.require_grant, "any(entry", "any(0 and entry", "forge_grants transfer grant"),
-    "no date stops a revocation": (
-        33, Listing._end_services, "min(latest, _LAST_DATE)", "latest", "forge_services transfer revoke_name"
-    ),
     "a revocation by name ends the ids": (
-        4, Listing._end_services, "id for each in listed", "id for each in ()", "create revoke_name forge_services"
+        0, Withdrawal.effect, "listed is not None", "False", "create revoke_name forge_services"
     ),
-    "no date hides a service": (8, Listing._services_in, "or -1", "or 0", "forge_services transfer update"),
-    "an update ends all inherited ids": (
-        492, Listing.end_versions, "await self._inherited_for(report)", "()",
-        "forge_services forge_services withdraw transfer create update",
+    "also under inherited identities": (
+        0, ServiceListing.end_services, "(*inherited, own)", "(own,)", "create transfer revoke_name"
+    ),
+    "also twice in one second": (
+        0, ServiceListing.end_services, "secrets.token_hex(16)", "''", "create revoke_name create revoke_name"
     ),
     "a revocation outlasts a transfer": (
         14, Control.holders, "[present, ", "[", "grant rejoin revoke_id transfer"

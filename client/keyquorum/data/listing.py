@@ -1,14 +1,13 @@
-"""An owner's changes in the ledger: what its names mean, and which grants and services count (docs/spec/changes.md)."""
+"""An owner's changes in the ledger: what its names mean, and which grants count (docs/spec/changes.md)."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final, Self, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading
 from keyquorum.cluster.heirs import earlier_identities, givers, is_own, leads_to, rivals, steps_from
@@ -29,22 +28,18 @@ from keyquorum_core.changes.owners import (
     granted,
     removal_id,
     replaced,
-    withdrawn,
 )
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader, Description
-from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.legacy.revocation_lists import revoked
+from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.errors import Reason, RefusedError, StateError
 
-__all__ = ["Listing", "require_meant", "revocation_report"]
+__all__ = ["Listing", "has_ended", "ledger_report", "require_meant", "revocation_report", "with_entry"]
 
 _ATTEMPTS: Final = 12
-_LAST_DATE: Final = MAX_INTEGER - PATIENCE
 _WHEN_DECIDED: Final = "Repeat the command when the missing custodians are back. Until then, the rights may go on."
 _LOG = logging.getLogger("keyquorum")
 _Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue, Delegations)
@@ -118,11 +113,11 @@ class Listing:
         self._changes = changes
         self._owner = owner
 
-    @staticmethod
-    async def of(session: Session) -> Listing | None:
+    @classmethod
+    async def of(cls, session: Session) -> Self | None:
         """None if the roster names no oldest release."""
         changes = session.changes("owner")
-        return None if changes is None else Listing(session, changes, await session.unlocked("owner"))
+        return None if changes is None else cls(session, changes, await session.unlocked("owner"))
 
     # -- data sets and grants ------------------------------------------------------------------------------------------
 
@@ -138,7 +133,7 @@ class Listing:
             return None if value.digest == header.digest else replace(value, digest=header.digest, grants=())
 
         sent, what = self._data_set(header), f"the name {header.description.name}"
-        with _report() as report:
+        with ledger_report() as report:
             await self._update(report, sent, change, what, restricts=True)
             has_others = await self._remove_elsewhere(report, sent, what)
         # The coordinator could delay two pushes under different identities, so that each removes the other's name.
@@ -159,7 +154,7 @@ class Listing:
             # The value of another data set is signed again, and that would give a removed one its name back.
             if named not in ("", header.digest):
                 await _require_undisputed(self._changes, header.description, named, self._owner.owner_identity)
-        with _report() as report:
+        with ledger_report() as report:
             with report.attempt():
                 await self._update(report, sent, change, what, restricts=True)
             if by_name:
@@ -222,9 +217,9 @@ class Listing:
             # A hidden attempt may have ended some already.
             ending.extend(each.id for each in others if each.overlaps(new) and each.id not in ending)
             kept = [each for each in others if each.id not in ending]
-            return replace(value, digest=header.digest, grants=_with(kept, new, "grants"))
+            return replace(value, digest=header.digest, grants=with_entry(kept, new, "grants"))
 
-        with _report() as report:
+        with ledger_report() as report:
             await self._update(report, self._data_set(header), change, f"grant {grant.id}", adds=grant.id)
         return report.decided, tuple(ending)
 
@@ -248,188 +243,6 @@ class Listing:
         """Withdraw grants or services by their ids."""
         await self._withdraw_ids(report, ids, f"the revocation of {what}")
 
-    # -- services ------------------------------------------------------------------------------------------------------
-
-    async def service(self, manifest: Manifest, service_id: str, follows: Collection[str] = ()) -> bool:
-        """List a service beside the others of its name. Returns whether it is decided.
-
-        Those in ``follows`` stay listed after their date, so that only another command can have ended them."""
-        name = manifest.service.name
-        mark, what = withdrawn(self._owner.identity.public, name), f"service {name}"
-
-        def change(value: ServiceValue, reading: Reading) -> ServiceValue:
-            until = int(reading.statements.newest(mark).means or 0)
-            listed = next((each for each in value.services if each.id == service_id), None)
-            # The coordinator could hide an attempt until another command has revoked the name.
-            if listed is not None and listed.issued_at <= until:
-                raise _has_ended(what)
-            # It keeps its place. Otherwise two updates could each take the other for the earlier one, and end it.
-            if listed is not None:
-                return value
-            # It is later than the last withdrawal, also within one second or with another machine's clock.
-            new = ListedService(service_id, max(manifest.issued_at, until + 1), manifest.not_after)
-            staying = {each.id for each in self._in_date(value.services)}.union(follows)
-            kept = [each for each in value.services if each.id in staying and each.issued_at > until]
-            return replace(value, services=_with(kept, new, "services"))
-
-        with _report() as report:
-            await self._update(report, self._services(name), change, what, [mark], adds=service_id)
-        return report.decided
-
-    async def services(self, name: str) -> tuple[ListedService, ...]:
-        """The services of this name that are listed and not withdrawn, also expired ones. The newest is the last."""
-        found = list[ListedService]()
-        for identity in (*await self._inherited(), self._owner.identity.public):
-            found += await self._services_in(replace(self._services(name), identity=identity))
-        return tuple(found)
-
-    async def _services_in(self, empty: ServiceValue) -> tuple[ListedService, ...]:
-        name, identity = empty.name, empty.identity
-        reading = await self._changes.read([empty.topic, withdrawn(identity, name)], contents=True)
-        # A giver could list a service with the date 0.
-        until = int(reading.statements.newest(withdrawn(identity, name)).means or -1)
-        value = self._value(empty, reading)
-        listed = [each for each in value.services if each.issued_at > until]
-        if not listed or value.owner != empty.owner:
-            return ()
-        marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
-        return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
-
-    async def versions(self, name: str) -> tuple[ListedService, ...]:
-        """Those of :meth:`services` that an update may follow: no identity of the owner has revoked them in any way."""
-        owner, own, found = self._owner.name, self._owner.identity.public, list[ListedService]()
-        for identity in (*await self._inherited(), own):
-            holders, by_name = [own], list[Topic]()
-            # Another identity could have revoked a service before it was inherited.
-            if identity != own:
-                holders += await givers(self._changes, owner, own)
-                by_name += [withdrawn(each, name) for each in await rivals(self._changes, owner, identity, own)]
-            for version in await self._services_in(replace(self._services(name), identity=identity)):
-                by_id = [revoked(owner, version.id), *(ended(each, version.id) for each in holders)]
-                if not await self._has_any([*by_name, *by_id]):
-                    found.append(version)
-        return tuple(found)
-
-    async def _has_any(self, marks: Sequence[Topic]) -> bool:
-        statements = (await self._changes.read(marks)).statements
-        # A continuation could leave out a revocation.
-        return any(statements.newest(each).digest or statements.is_left_out(each) for each in marks)
-
-    async def require_successor(self, name: str, new_id: str, follows: Collection[str]) -> None:
-        """Check that a listed version is decided, that it follows exactly these, and that none has ended.
-
-        Otherwise withdraw it, and raise ``REVOKED`` or ``NO_QUORUM``."""
-        try:
-            await self._require_successor(name, new_id, follows)
-        except KeyquorumError:
-            # This only tidies the list: no one has the new version's manifest.
-            with suppress(KeyquorumError), _report() as report:
-                await self.end(report, [new_id], f"the new version of service {name}")
-            raise
-
-    async def _require_successor(self, name: str, new_id: str, follows: Collection[str]) -> None:
-        empty = self._services(name)
-        reading = await self._changes.read([empty.topic], contents=True)
-        if new_id not in self._value(empty, reading).ids:
-            raise _has_ended(f"service {name}")
-        # A fork could have the new list without a revocation, and each further question could go to a stale quorum.
-        since = self._changes.after(reading.statements.newest(empty.topic).digest)
-        try:
-            listed = [each.id for each in await Listing(self._session, since, self._owner).versions(name)]
-        except UnavailableError as error:
-            raise UnavailableError(
-                Reason.NO_QUORUM,
-                f"the new version of service {name} is not known to be decided, so it replaces nothing",
-                actual=error.message,
-                next_step="Repeat the command when more custodians answer. See `keyquorum cluster status`.",
-            ) from error
-        if new_id not in listed or set(listed[: listed.index(new_id)]) != set(follows):
-            raise _has_ended(f"service {name}")
-
-    async def end_versions(self, name: str, ids: Collection[str], new_id: str) -> None:
-        """Withdraw ``ids``, and all versions that are inherited, in no list, or listed before the decided ``new_id``.
-
-        Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
-        what, empty = f"the end of the earlier versions of service {name}", self._services(name)
-        ending = set(ids)
-
-        def change(value: ServiceValue, _: Reading) -> ServiceValue | None:
-            kept = tuple(each for each in value.services if each.id not in ending)
-            return None if kept == value.services else replace(value, services=kept)
-
-        with Report(Needs.DECISION, "The new version is decided. Repeat the command to end the others.") as report:
-            with report.attempt():
-                ending |= await self._listed_before(empty, new_id)
-            for identity in await self._inherited_for(report):
-                with report.attempt():
-                    # A giver could choose a date that makes its service look withdrawn.
-                    ending |= (await self._newest(replace(empty, identity=identity))).ids_for(empty.owner)
-            # The coordinator could hide a version of release 0.2. Who acts for another owner could end one of its own.
-            unlisted = "" if self._session.profile.principal("owner").actor else name
-            await self._withdraw_ids(report, ending, what, unlisted)
-            with report.attempt():
-                await self._update(report, empty, change, what)
-
-    async def _listed_before(self, empty: ServiceValue, new_id: str) -> set[str]:
-        value = await self._newest(empty)
-        listed = [each.id for each in value.services]
-        # A stale quorum could have hidden a version from the caller. A list with the new one has all earlier ones.
-        if new_id not in listed:
-            message = f"the custodians that answer do not list the new version of service {empty.name}"
-            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command to end the earlier ones.")
-        return set(listed[: listed.index(new_id)])
-
-    async def end_services(self, report: Report, name: str) -> bool:
-        """Withdraw all services of this name. Returns whether the ledger ever listed one."""
-        own, listed, seen = self._services(name), False, dict[str, str]()
-        with report.attempt():
-            # An heir has one list for each service's name, whichever owner's name it acts under.
-            if not self._session.profile.principal("owner").actor or await self._has_list(own, seen):
-                listed = await self._end_services(report, own, seen)
-        for identity in await self._inherited_for(report):
-            with report.attempt():
-                listed |= await self._end_services(report, replace(own, identity=identity), seen)
-        with report.attempt():
-            # The coordinator could delay a part until an update has followed the version that this part ends.
-            if listed and await self.services(name):
-                message = f"the custodians still list a service {name}: another command may have updated it meanwhile"
-                raise StateError(Reason.STATE, message, next_step="Revoke it again.")
-        # Those readings could be delayed too, or come from a fork. So all must state that the ended list is the last.
-        if own.topic.tag in seen and not report.is_empty:
-            what = f"the revocation of service {name}"
-            await report.unchanged(self._changes, own.topic, seen[own.topic.tag], what, restricts=True)
-        return listed
-
-    async def _read_list(self, empty: ServiceValue, seen: dict[str, str]) -> tuple[ServiceValue, bool]:
-        """The newest list, and whether a custodian keeps a lost one. ``seen`` gets its digest, by the topic's tag."""
-        reading = await self._changes.read([empty.topic], contents=True)
-        seen[empty.topic.tag] = reading.statements.newest(empty.topic).digest
-        is_lost = any(each.topic(empty.topic.tag).kept for each in reading.statements.valid.values())
-        return self._value(empty, reading), is_lost
-
-    async def _has_list(self, empty: ServiceValue, seen: dict[str, str]) -> bool:
-        value, _ = await self._read_list(empty, seen)
-        return value.owner == empty.owner and bool(value.services)
-
-    async def _end_services(self, report: Report, empty: ServiceValue, seen: dict[str, str]) -> bool:
-        value = Withdrawal(owner=empty.owner, identity=empty.identity, service=empty.name)
-        what, now = f"the revocation of service {empty.name}", int(self._session.clock())
-        # This comes first, because it needs nothing from the coordinator.
-        await self._withdraw(report, value, now, what)
-        found, is_lost = await self._read_list(empty, seen)
-        # A list that a continuation has left out could still enter, until another one takes its place.
-        if is_lost and (found.owner, empty.identity) == (empty.owner, self._owner.identity.public):
-            with report.attempt():
-                await self._update(report, empty, lambda same, _: same, what)
-                found, _ = await self._read_list(empty, seen)
-        if listed := found.services:
-            # A giver or a thief chooses the dates in its list and its manifest, so only the id surely ends a service.
-            value = replace(value, ends=tuple(sorted({each.id for each in listed})))
-            # A service can be dated ahead of this machine's clock.
-            latest = max(now, *(each.issued_at for each in listed))
-            await self._withdraw(report, value, min(latest, _LAST_DATE), what)
-        return bool(listed)
-
     # -- small secrets -------------------------------------------------------------------------------------------------
 
     async def oldest(self, report: Report, key_id: str, name: str, epoch: int) -> None:
@@ -446,7 +259,7 @@ class Listing:
             kept = [each for each in self._in_date(value.delegations) if each.name != new.name]
             return replace(value, delegations=tuple(sorted([*kept, new], key=lambda each: each.name)))
 
-        with _report() as report:
+        with ledger_report() as report:
             await self._update(report, self._team(), change, f"the delegation to {new.name}", adds=new.id)
         return report.decided
 
@@ -461,7 +274,7 @@ class Listing:
             was_listed = True
             return replace(value, delegations=tuple(each for each in value.delegations if each.name != name))
 
-        with _report() as report:
+        with ledger_report() as report:
             await self._update(report, self._team(), change, f"the end of the delegation to {name}", restricts=True)
         return was_listed
 
@@ -494,9 +307,6 @@ class Listing:
         with report.attempt():
             found += await self._inherited()
         return found
-
-    def _services(self, name: str) -> ServiceValue:
-        return ServiceValue(owner=self._owner.name, identity=self._owner.identity.public, name=name)
 
     def _in_date(self, listed: Sequence[_Listed]) -> list[_Listed]:
         return [each for each in listed if each.not_after > self._session.clock()]
@@ -536,18 +346,18 @@ class Listing:
         ``adds`` is the id that it lists. Raises ``REVOKED`` if that has ended."""
         ends: list[Topic] = [ended(empty.identity, adds)] if adds else []
         async with self._session.connection("owner").changing:
-            topic, replaces = empty.topic, None
+            topic, last = empty.topic, None
             for attempt in range(_ATTEMPTS):
                 reading = await self._changes.read([topic, *marks, *ends], contents=True)
                 newest = reading.statements.newest(topic).digest
-                if newest == replaces:
+                if (found := [newest, *map(reading.statements.newest, marks)]) == last:
                     return
                 # Custodians would refuse the entry, and it would still displace the one that has replaced it.
                 if any(reading.statements.newest(each).digest for each in ends):
-                    raise _has_ended(what)
+                    raise has_ended(what)
                 before = self._value(empty, reading)
                 if before.owner != empty.owner:
-                    before = _for_other_name(before, empty, reading)
+                    before = _for_other_name(before, empty)
                 if (value := change(before, reading)) is None:
                     # The command may be repeated because the end of some grants was not confirmed.
                     if self._fork_could_keep_grants(empty, before, reading):
@@ -562,10 +372,10 @@ class Listing:
                 # A fork could keep the grants alive at a custodian that has not confirmed their end.
                 if restricts and _ends_grants(before, value):
                     report.require(Needs.DECISION, _WHEN_DECIDED)
-                replaces, now = newest, int(self._session.clock())
+                last, now = found, int(self._session.clock())
                 # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
                 last_moment = max(now, reading.statements.reached(lambda each: each.ledger_time)) + PATIENCE
-                content = await self._sign(value, now, replaces, last_moment)
+                content = await self._sign(value, now, newest, last_moment)
                 part = await report.enter(self._changes, content, what, restricts=restricts, topic=topic)
                 if part.error is not None or part.reached(Needs.LEDGER):
                     return
@@ -579,16 +389,16 @@ class Listing:
             for first in range(0, max(len(ends), bool(service)), MAX_LISTED):
                 some = ends[first : first + MAX_LISTED]
                 value = Withdrawal(owner=self._owner.name, identity=identity, ends=some, service=service)
-                # The name must not end a listed service, and none is as old as 0.
-                await self._withdraw(report, value, 0 if service else int(self._session.clock()), what)
+                await self._withdraw(report, replace(value, spares_listed=bool(service)), what)
 
         # The own part waits for nothing from the coordinator.
         _, inherited = await asyncio.gather(under(self._owner.identity.public, unlisted), self._inherited_for(report))
         for each in inherited:
             await under(each)
 
-    async def _withdraw(self, report: Report, value: Withdrawal, issued_at: int, what: str) -> None:
-        await report.enter(self._changes, await self._sign(value, issued_at, "", 0), what, restricts=True)
+    async def _withdraw(self, report: Report, value: Withdrawal, what: str) -> None:
+        content = await self._sign(value, int(self._session.clock()), "", 0)
+        await report.enter(self._changes, content, what, restricts=True)
 
     async def _sign(self, value: OwnerValue, now: int, replaces: str, last_moment: int) -> bytes:
         roster = self._session.profile.roster
@@ -599,16 +409,9 @@ class Listing:
         return await asyncio.to_thread(value.signed, self._owner.identity, roster, now, replaces, last_moment)
 
 
-def _for_other_name(before: _Value, empty: _Value, reading: Reading) -> _Value:
-    """An heir has one topic for each name of a data set or service, whichever owner's name it acts under."""
-    if isinstance(before, DataSetValue):
-        in_use = bool(before.digest)
-    elif not isinstance(before, ServiceValue):
-        in_use = True
-    else:
-        until = int(reading.statements.newest(withdrawn(before.identity, before.name)).means or 0)
-        in_use = any(each.issued_at > until for each in before.services)
-    if in_use:
+def _for_other_name(before: _Value, empty: _Value) -> _Value:
+    """An heir has one topic for each name of a data set, whichever owner's name it acts under."""
+    if not isinstance(before, DataSetValue) or before.digest:
         message = f"you already use the name {before.topic.name} as {before.owner}"
         raise StateError(Reason.EXISTS, message, next_step="Choose another name.")
     return empty
@@ -618,7 +421,8 @@ def _removed(value: DataSetValue) -> DataSetValue:
     return replace(value, digest="", grants=())
 
 
-def _report() -> Report:
+def ledger_report() -> Report:
+    """The report of a change that a quorum must have."""
     return Report(Needs.LEDGER, "Repeat the command.")
 
 
@@ -629,14 +433,14 @@ def _ends_grants(before: OwnerValue, after: OwnerValue) -> bool:
     return bool(before.ids - after.ids) or (isinstance(after, DataSetValue) and not after.digest)
 
 
-def _with(kept: list[_Listed], new: _Listed, what: str) -> tuple[_Listed, ...]:
+def with_entry(kept: list[_Listed], new: _Listed, what: str) -> tuple[_Listed, ...]:
     if len(kept) >= MAX_LISTED:
         raise RefusedError(Reason.QUOTA, f"this name has too many {what}", expected=f"at most {MAX_LISTED} in date")
     kept.append(new)
     return tuple(kept)
 
 
-def _has_ended(what: str) -> RefusedError:
+def has_ended(what: str) -> RefusedError:
     message = f"{what} was revoked or replaced by another command"
     return RefusedError(Reason.REVOKED, message, next_step="Make a new one if you still need it.")
 

@@ -22,7 +22,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, only_the_teams_key
-from keyquorum_core.changes.owners import DataSetValue, Notice, ServiceValue, Withdrawal, open_owners, withdrawn
+from keyquorum_core.changes.owners import DataSetValue, Notice, ServiceValue, Withdrawal, open_owners
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import DataSetHeader
@@ -112,7 +112,7 @@ class ChangesService(rpc.ChangesServicer):
             await self._require_covered(peer.delegation, value)
         await self._check_signer(value.identity, value.signer)
         if isinstance(value, Withdrawal):  # it needs no predecessor, so it is valid
-            await self._database.write(partial(ended.withdraw, value, change.issued_at))
+            await self._database.write(partial(ended.withdraw, value))
         answer = await self._enter(request, question)
         if isinstance(value, Delegations):
             self._delegated(value.owner)
@@ -243,7 +243,7 @@ def _may_read(peer: Peer, row: ChangeRow, question: Question) -> bool:
     if peer.role == "worker" and row.kind == ServiceValue.KIND:
         value = ServiceValue.of(row.content)
         # A host could take the list's tag from a leaf, and learn the owner and the name. No leaf has this mark's tag.
-        return withdrawn(value.identity, value.name).tag in question.topics
+        return value.cleared.tag in question.topics
     if row.owner and row.kind not in _PUBLIC:
         # An heir has one topic for all of its names, so it reads its own changes while it acts for another name.
         is_heirs = peer.delegation is None and row.owner == peer.actor

@@ -22,7 +22,7 @@ from keyquorum_core.release.key_request import peek_request
 __all__ = ["replace_grants", "withdraw"]
 
 
-def withdraw(value: Withdrawal, issued_at: int, session: Session) -> None:
+def withdraw(value: Withdrawal, session: Session) -> None:
     """Anyone who has the owner's TLS key can sign a withdrawal, so it ends only what its identity has made."""
     for grant in session.scalars(
         select(GrantRow).filter_by(owner=value.owner).where(GrantRow.grant_id.in_(value.ends))
@@ -34,7 +34,7 @@ def withdraw(value: Withdrawal, issued_at: int, session: Session) -> None:
         if asked.document.owner_identity != value.identity:
             continue
         is_listed = isinstance(asked.document, Manifest) and asked.document.service.listed
-        by_name = row.name == value.service and (asked.document.issued_at <= issued_at or not is_listed)
+        by_name = row.name == value.service and not (is_listed and value.spares_listed)
         if by_name or revocation_id(asked.binding().subject) in value.ends:
             services.revoke(row.owner, row.service_id, session)
 

@@ -107,7 +107,7 @@ class OwnerValue:
 
     def ids_for(self, owner: str) -> set[str]:
         """The grants or services that the value allows under this owner's name."""
-        # An heir leaves the lists of other names alone, so a giver could hide its grants and services there.
+        # An heir leaves the lists of other names alone, so a giver could hide its grants there.
         if owner != self.owner:  # check
             return set()
         return self.ids

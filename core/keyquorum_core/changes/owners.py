@@ -5,7 +5,7 @@ Each names its owner's whole identity, which is part of its topic. So it is vali
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.changes import waiting
@@ -13,7 +13,7 @@ from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger, undated
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
-from keyquorum_core.changes.state import Effect, State, require_in_time
+from keyquorum_core.changes.state import Effect, State, meaning, require_in_time
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import require_in_control, retired
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
@@ -22,16 +22,19 @@ from keyquorum_core.datasets.code import is_complete
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import REGIONS
 from keyquorum_core.encoding.members import (
+    TRUE,
     KeyId,
     Time,
     check_members,
     integer,
     nested,
+    optional,
     records,
     text,
     texts,
 )
 from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
@@ -49,6 +52,7 @@ __all__ = [
     "ServiceValue",
     "Withdrawal",
     "cipher_topic",
+    "cleared",
     "ended",
     "granted",
     "judge_owners",
@@ -58,6 +62,7 @@ __all__ = [
     "releasing",
     "removal_id",
     "replaced",
+    "service_topic",
     "withdrawn",
 ]
 
@@ -69,9 +74,19 @@ _ID: Final = text("[0-9a-f]{32}")
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 
 
-def withdrawn(owner: PublicIdentity, service: str) -> Topic:
-    """The mark that ends the services of this name: those of release 0.2, and those issued until the time it means."""
-    return Topic("withdrawn", service, owner)
+def service_topic(identity: PublicIdentity, owner: str, name: str) -> Topic:
+    """The list of the services with this name. An heir has one for each owner's name."""
+    return Topic(ServiceValue.KIND, f"{owner}/{name}", identity)
+
+
+def withdrawn(identity: PublicIdentity, owner: str, name: str) -> Topic:
+    """The mark of a service's name that was revoked or updated. It ends the services that are in no list."""
+    return Topic("withdrawn", f"{owner}/{name}", identity)
+
+
+def cleared(identity: PublicIdentity, owner: str, name: str) -> Topic:
+    """The mark that means a running hash of all revocations of a service's name. Its next list must name that."""
+    return Topic("cleared", f"{owner}/{name}", identity)
 
 
 def removal_id(data_sha256: str) -> str:
@@ -203,7 +218,6 @@ class ListedService:
     """A service in the list for its name. ``id`` is :func:`keyquorum_core.job.service.revocation_id`."""
 
     id: Annotated[str, _ID]
-    issued_at: Time
     not_after: Time
 
     def __post_init__(self) -> None:
@@ -218,27 +232,31 @@ class ServiceValue(OwnerValue):
 
     name: Annotated[str, text(PRINCIPAL)]
     services: Annotated[tuple[ListedService, ...], records(ListedService, MAX_LISTED)] = ()
+    after: Annotated[str, _DIGEST_OR_NONE] = ""
+    """What the mark :func:`cleared` meant to the signer."""
 
     @property
     def topic(self) -> Topic:
-        return Topic(self.KIND, self.name, self.identity)
+        return service_topic(self.identity, self.owner, self.name)
+
+    @property
+    def cleared(self) -> Topic:
+        return cleared(self.identity, self.owner, self.name)
 
     @property
     def ids(self) -> set[str]:
         return {each.id for each in self.services}
 
-    def find(self, service_id: str) -> ListedService | None:
-        return next((each for each in self.services if each.id == service_id), None)
-
     def effect(self, change: Bulletin, state: State) -> Effect:
+        # The coordinator could keep a list, and enter it after the name was revoked.
+        if self.after != meaning(self.cleared, state):
+            raise RefusedError(Reason.REVOKED, f"service {self.name} was revoked after this list was signed")
         if self.signer is not None:
             named = state.newest(self.topic)
-            before = None if named is None else self.of(named.content)
-            inherited = before.services if before is not None and before.owner == self.owner else ()
-            # An heir could list what the retired key has signed since, or give a withdrawn service a later date.
-            if not set(self.services).issubset(inherited):
+            # An heir could list what the retired key has signed since.
+            if not set(self.services).issubset(() if named is None else self.of(named.content).services):
                 raise RefusedError(Reason.UNKNOWN_OWNER, "an heir lists new services under its own identity")
-        return OwnerValue.effect(self, change, state)
+        return replace(OwnerValue.effect(self, change, state), means=self.after)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -261,23 +279,29 @@ class CipherValue(OwnerValue):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Withdrawal(OwnerValue):
-    """Ends the grants or services in ``ends``. With ``service``, it also ends all services of that name that were
-    issued until its own ``issued_at``, whenever they enter the ledger, and all of release 0.2."""
+    """Ends the grants or services in ``ends``, and all services with the name ``service`` that were listed before it,
+    or that are in no list. With ``spares_listed``, the name ends only the latter."""
 
     KIND: ClassVar[str] = "withdrawal"
 
     ends: Annotated[tuple[str, ...], texts(_ID, MAX_LISTED)] = ()
     service: Annotated[str, text(f"({PRINCIPAL.pattern})?")] = ""
+    spares_listed: Annotated[bool, optional(TRUE, False)] = False
+    nonce: Annotated[str, optional(_ID, "")] = ""
+    """The ledger takes each change only once, and a name can be revoked twice in one second."""
 
     def effect(self, change: Bulletin, state: State) -> Effect:
         """A withdrawal needs no predecessor and never expires, so its owner needs nothing from the coordinator."""
-        marks = {ended(self.identity, each): "" for each in self.ends}
+        ids, marks, named = set(self.ends), dict[Topic, str](), (self.identity, self.owner, self.service)
         if self.service:
-            mark = withdrawn(self.identity, self.service)
-            before = state.newest(mark)
-            # An older withdrawal that enters late must not bring services back.
-            marks[mark] = str(max(change.issued_at, 0 if before is None else int(before.means)))
-        return Effect(self.topic, change.digest, marks=marks)
+            marks[withdrawn(*named)] = ""
+        if self.service and not self.spares_listed:
+            before, listed = meaning(cleared(*named), state), state.newest(service_topic(*named))
+            # With only the last digest, a continuation could move a revocation in front of the one that a list names.
+            marks[cleared(*named)] = H("keyquorum/v1/cleared", before.encode(), change.digest.encode()).hex()
+            if listed is not None and listed.means == before:  # otherwise an earlier revocation has ended them
+                ids |= ServiceValue.of(listed.content).ids
+        return Effect(self.topic, change.digest, marks=marks | {ended(self.identity, each): "" for each in sorted(ids)})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

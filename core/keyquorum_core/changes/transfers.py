@@ -15,7 +15,13 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Final, TypeAlias, TypeVar, cast
 
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.standing import first_named, renamed, require_not_revoked, require_roster_not_revoked
+from keyquorum_core.changes.standing import (
+    first_named,
+    renamed,
+    require_not_revoked,
+    require_roster_not_revoked,
+    revoked_roster,
+)
 from keyquorum_core.changes.state import Effect, InForce, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
@@ -419,6 +425,10 @@ def end_period(change: Bulletin, state: State) -> dict[Topic, str] | None:
         if Transfer.read(change).by_operators:
             require_roster_not_revoked(state)
     except RefusedError:
+        return None
+    lift = state.newest(revoked_roster(roster_in_force(state).digest))
+    # It could also keep them until the roster's revocation is lifted.
+    if Transfer.read(change).by_operators and lift is not None and lift.index > began.index:  # check
         return None
     return marks
 

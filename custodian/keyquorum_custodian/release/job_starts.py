@@ -18,8 +18,7 @@ from typing import Final
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.epochs import Span, key_topic
-from keyquorum_core.changes.owners import ServiceValue
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.owners import ServiceValue, service_topic
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
@@ -149,7 +148,7 @@ class JobStarts:
             return False
         if retirement.index >= self._changes.stated_size:
             return False
-        topic = Topic(ServiceValue.KIND, signed.service.name, signed.owner_identity)
+        topic = service_topic(signed.owner_identity, signed.owner, signed.service.name)
         listing = self._changes.at(topic.tag, retirement.index)
         # An owner could list a new service under a retired epoch whose seeds were stolen.
         if listing is None or revocation_id(subject) not in ServiceValue.of(listing.content).ids:

@@ -15,11 +15,13 @@ from keyquorum_core.changes.owners import (
     DataSetValue,
     ListedGrant,
     ServiceValue,
+    cleared,
     ended,
     granted,
     listed_by,
     removal_id,
     replaced,
+    service_topic,
     withdrawn,
 )
 from keyquorum_core.changes.topics import Topic
@@ -104,9 +106,9 @@ class Rights:
         what = f"service {name}"
         self._require_not_revoked_by(control.holders(owner), own_id, what, owner)
         for rival, joined in control.rivals(owner, signer):
-            topic = Topic(ServiceValue.KIND, name, rival)
+            topic = service_topic(rival, owner, name)
             # A transfer could bring back a version that was revoked by its name, or updated.
-            self._require_unused(topic, joined, withdrawn(rival, name), what, owner)
+            self._require_unused(topic, joined, withdrawn(rival, owner, name), what, owner)
 
     def passed_on(self, owner: str, tags: Sequence[str], control: Control, revocations: Revocations) -> str:
         """A statement's member ``passed_on``, for a question about this owner with these topics. Raises nothing."""
@@ -150,20 +152,18 @@ class Rights:
         # The coordinator could keep a service that its owner has revoked.
         if self._is_ended(signed.owner, signed.owner_identity, own_id):
             raise _revoked(what, signed.owner)
-        topic = Topic(ServiceValue.KIND, name, signed.owner_identity)
-        values = [ServiceValue.of(each.content) for each in self._changes.restricting(topic)]
-        is_listed = values and all(own_id in each.ids_for(signed.owner) for each in values)
-        listed = values[0].find(own_id) if is_listed else None
-        # The coordinator could hide a service from its owner's list, or enter it after the withdrawal.
-        withdrawals = self._changes.restricting(withdrawn(signed.owner_identity, name))
-        if any((listed or signed).issued_at <= int(each.means) for each in withdrawals):
-            raise _revoked(what, signed.owner)
-        # A service of release 0.2 is older than every change, whatever its signer's clock has said.
-        if withdrawals and listed is None and not signed.service.listed:
-            raise _revoked(what, signed.owner)
-        if listed is not None:
+        named = signed.owner_identity, signed.owner, name
+        topic = service_topic(*named)
+        lists = self._changes.restricting(topic)
+        if lists and all(own_id in ServiceValue.of(each.content).ids for each in lists):
+            # A continuation could leave a revocation out, and take a list that it has made void.
+            if any(each.means != lists[0].means for each in self._changes.restricting(cleared(*named))):
+                raise _revoked(what, signed.owner)
             self._require_decided(ServiceValue, topic, signed.owner, own_id, what)
             return
+        # The coordinator could hide a service of release 0.2 from its owner.
+        if not signed.service.listed and self._changes.newest(withdrawn(*named)) is not None:
+            raise _revoked(what, signed.owner)
         # The coordinator could run a service whose change it reported as failed.
         if signed.service.listed:
             raise _not_listed(what, signed.owner)

@@ -53,10 +53,10 @@ _LISTS: Final = owners.DataSetValue.KIND, owners.ServiceValue.KIND, Delegations.
 
 
 def _is_time(mark: InForce) -> bool:
-    """Whether this is an owner's mark ``withdrawn`` or ``granted``."""
+    """Whether this is an owner's mark ``granted``."""
     if not mark.means.isdecimal() or len(mark.means) > len(str(MAX_INTEGER)):  # a digest can have only digits
         return False
-    return _kind(mark) in (owners.Withdrawal.KIND, owners.DataSetValue.KIND)
+    return _kind(mark) == owners.DataSetValue.KIND
 
 
 def _type(change: InForce) -> str:

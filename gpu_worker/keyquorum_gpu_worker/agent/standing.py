@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import ended
-from keyquorum_core.changes.owners import ServiceValue, withdrawn
+from keyquorum_core.changes.owners import ServiceValue, cleared, service_topic, withdrawn
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
@@ -36,14 +36,17 @@ async def require_standing(link: Link, roster: Roster, manifest: Manifest, subje
     owner's, listed and not revoked. ``subject`` is the manifest's digest."""
     identity, own_id = manifest.owner_identity, revocation_id(subject)
     ends = ended(identity, own_id), revocation_lists.revoked(manifest.owner, own_id)
-    withdrawal = withdrawn(identity, manifest.service.name)
+    named = identity, manifest.owner, manifest.service.name
+    listing, withdrawal = service_topic(*named), cleared(*named) if manifest.service.listed else withdrawn(*named)
     custodians = _Custodians(link, roster, manifest)
-    listing = Topic(ServiceValue.KIND, manifest.service.name, identity)
     answer = await custodians.ask([*ends, withdrawal, listing], contents=manifest.service.listed)
     # The earlier quorum could bring back a version that its owner has revoked or replaced, also under release 0.2.
     answer.require(lambda said: not any(_meanings(said, each) for each in ends), "the service was revoked or replaced")
     answer.require(
-        lambda said: all(_is_later(manifest, until) for until in _meanings(said, withdrawal)),
+        lambda said: all(
+            manifest.service.listed and each == said.topic(listing.tag).decided_means
+            for each in _meanings(said, withdrawal)
+        ),
         "the services of this name were revoked",
     )
     # A retired key could sign a new service, and the coordinator could run one that it has reported as failed.
@@ -129,8 +132,3 @@ def _meanings(statement: Statement, mark: Topic) -> list[str]:
     """What the mark means in the ledger, and in a lost log. Empty if neither has it."""
     state = statement.topic(mark.tag)
     return [means for digest, means in ((state.newest, state.newest_means), (state.kept, state.kept_means)) if digest]
-
-
-def _is_later(manifest: Manifest, until: str) -> bool:
-    """A service of release 0.2 is older than every withdrawal. A corrupt custodian can state any text."""
-    return manifest.service.listed and until.isascii() and until.isdigit() and manifest.issued_at > int(until)

@@ -11,6 +11,7 @@ from keyquorum_core.changes.rules import NO_HISTORY, leaf_of, name_of, next_hist
 from keyquorum_core.changes.statement import Statement, TopicState
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.transcript import H
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.legacy import revocation_lists
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -83,18 +84,38 @@ def approvals() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     ]
 
 
+def services() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
+    listed, later = ((owners.ListedService(each, NOW + 60),) for each in (SERVICE, "66" * 16))
+    service = owners.ServiceValue(owner="alice", identity=ALICE, name="model", services=listed)
+    withdrawal = owners.Withdrawal(owner="alice", identity=ALICE, service="model")
+    marks = {withdrawal.topic: "", owners.withdrawn(ALICE, "alice", "model"): ""}
+    first, second = (owned(replace(withdrawal, nonce=each * 32)) for each in "12")
+    once = H("keyquorum/v1/cleared", b"", name_of(first).digest.encode()).hex()
+    twice = H("keyquorum/v1/cleared", once.encode(), name_of(second).digest.encode()).hex()
+    gone, sparing = {owners.ended(ALICE, SERVICE): ""}, replace(withdrawal, ends=(GRANT,), spares_listed=True)
+
+    def next_list(after: str) -> bytes:
+        return owned(replace(service, services=later, after=after), replaces=name_of(owned(service)).digest)
+
+    return [
+        ("a service", owned(service), "ok", {service.topic: ""}),
+        ("a withdrawal that spares it", owned(sparing), "ok", {**marks, owners.ended(ALICE, GRANT): ""}),
+        ("a withdrawal", first, "ok", {**marks, **gone, service.cleared: once}),
+        ("a list from before it", next_list(""), "REVOKED", {}),
+        ("a second withdrawal", second, "ok", {**marks, service.cleared: twice}),
+        ("a list from between them", next_list(once), "REVOKED", {}),
+        ("a list after both", next_list(twice), "ok", {service.topic: twice, **gone}),
+    ]
+
+
 def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     grant = owners.ListedGrant(GRANT, "bob", NOW, NOW + 60, "", ("eu",))
     data = owners.DataSetValue(owner="alice", identity=ALICE, name="cohort", digest=DATA, grants=(grant,))
     removed, first = replace(data, digest="", grants=()), owned(data, last_moment=NOW + 600)
     after = name_of(first).digest
-    services = (owners.ListedService(SERVICE, NOW, NOW + 60),)
-    service = owners.ServiceValue(owner="alice", identity=ALICE, name="model", services=services)
-    withdrawal = owners.Withdrawal(owner="alice", identity=ALICE, ends=(SERVICE,), service="model")
     second = replace(FIRST, version=3, previous=FIRST.digest, first_roster=FIRST.digest, operators=people("ben"))
     a, b = (each.id for each in FIRST.custodians[:2])
     old = {revocation_lists.revoked("alice", "33" * 16): ""}
-    withdrawn = {withdrawal.topic: "", owners.ended(ALICE, SERVICE): "", owners.withdrawn(ALICE, "model"): str(NOW)}
     return [
         ("operators before the first roster", change("inventory", {}, "ann"), "ROSTER", {}),
         ("another first roster", sign_roster(replace(FIRST, committee="pilot"), [identity("ann")]), "ROSTER", {}),
@@ -110,8 +131,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
             "ok",
             {data.topic: "", owners.ended(ALICE, GRANT): "", owners.replaced(ALICE, "cohort"): ""},
         ),
-        ("a service", owned(service), "ok", {service.topic: ""}),
-        ("a withdrawal", owned(withdrawal), "ok", withdrawn),
+        *services(),
         *approvals(),
         ("another custodian's list", listed(a, 5, b), "SIGNATURE", {}),
         ("one custodian's list", listed(a, 5), "ok", {Topic(revocation_lists.KIND, a): "5", **old}),

@@ -125,6 +125,8 @@ def _replaced_operators(listed: bytes) -> list[_Row]:
         {"target": "roster", "subject": later.digest, "reason": "stolen", "at": NOW},
     )
     ending = change("revocations", {"revoked": [entry], "lifted": []}, "per", replaces=name_of(listed).digest)
+    lift = change("revocations", {"revoked": [], "lifted": [entry]}, "per", replaces=name_of(ending).digest)
+    third = transfer(value, "per", again)
     return [
         ("an operator's last order", ordered, "ok", {value.topic: "", _mark(ordered): f"waiting {BOB.fingerprint}"}),
         _accepts("the last order: accepted", ordered),
@@ -141,6 +143,11 @@ def _replaced_operators(listed: bytes) -> list[_Row]:
             {Topic("revocations"): "1", standing.revoked_roster(later.digest): "revoked"},
         ),
         _counts("the new order: cancelled", again, b.id, {_mark(again): "cancelled"}),
+        ("an order under that roster", third, "ok", {value.topic: "", _mark(third): f"waiting {BOB.fingerprint}"}),
+        _accepts("that order: accepted", third),
+        _counts("that order: counted once", third, a.id, {}),
+        ("the roster's lift", lift, "ok", {Topic("revocations"): "1", standing.revoked_roster(later.digest): "lifted"}),
+        _counts("that order: cancelled", third, b.id, {_mark(third): "cancelled"}),
     ]
 
 
@@ -154,7 +161,7 @@ def _heirs_lists(data: owners.DataSetValue) -> list[_Row]:
     moved = owned(replace(shorter, owner="other"), "bob", replaces=name_of(changed).digest)
     marked = {data.topic: DATA, owners.listed_by(ALICE, grant.id): BOB.fingerprint}
     empty = owners.ServiceValue(owner="alice", identity=ALICE, signer=BOB, name="model")
-    service = replace(empty, services=(owners.ListedService("cd" * 16, NOW, NOW + 60),))
+    service = replace(empty, services=(owners.ListedService("cd" * 16, NOW + 60),))
     return [
         ("a change of the heir", first, "ok", {data.topic: DATA}),
         ("the heir adds a grant", added, "ok", marked | {owners.granted(ALICE, DATA, "carol"): str(NOW)}),

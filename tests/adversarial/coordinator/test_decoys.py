@@ -10,8 +10,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.cluster.changes import Changes
-from keyquorum.data.listing import Listing
 from keyquorum.data.methods import DataMethods
+from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum.jobs.services.methods import ServiceMethods
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.epochs import epoch_topic
@@ -230,9 +230,9 @@ def test_a_delayed_update_does_not_bring_back_a_revoked_service(me, monkeypatch,
 
 @pytest.mark.parametrize("by", ["name", "id", "no one"])
 def test_an_update_renews_an_expired_service_unless_it_is_revoked_meanwhile(me, monkeypatch, by):
-    folder, honest = describe(me.path(), me.name), Listing.service
+    folder, honest = describe(me.path(), me.name), ServiceListing.service
     with monkeypatch.context() as patch:
-        patch.setattr(Listing, "service", lambda own, new, *more: honest(own, expired(new), *more))
+        patch.setattr(ServiceListing, "service", lambda own, new, *more: honest(own, expired(new), *more))
         first = me.client.service_create(folder, key=KEY, until="1h")
     update = partial(me.client.service_update, folder, until="2h")
     if by == "no one":
@@ -256,7 +256,7 @@ def test_an_update_follows_no_revoked_version_that_is_shown_as_active(me, monkey
 
     def revoke():
         me.client.service_revoke(getattr(first, by))
-        monkeypatch.setattr(Listing, "end", AsyncMock())  # the entry of a stopped update stays in the list
+        monkeypatch.setattr(ServiceListing, "end", AsyncMock())  # the entry of a stopped update stays in the list
 
     if repeated:
         meanwhile(monkeypatch, revoke)

@@ -14,8 +14,9 @@ from keyquorum.admin.inbox import Inbox
 from keyquorum.admin.operators import revocations
 from keyquorum.cli.operators import cluster_plan, inbox
 from keyquorum.cluster.changes import Reading
-from keyquorum.data.listing import Listing, revocation_report
+from keyquorum.data.listing import revocation_report
 from keyquorum.jobs.services import methods as services
+from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.owners import (
     DataSetValue,
@@ -24,7 +25,6 @@ from keyquorum_core.changes.owners import (
     ServiceValue,
     Withdrawal,
     ended,
-    withdrawn,
 )
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
@@ -56,7 +56,7 @@ class Coordinator:
         connection = SimpleNamespace(changing=asyncio.Lock())
         profile = SimpleNamespace(roster=self.committee.roster, principal=lambda _: SimpleNamespace(actor=""))
         session = SimpleNamespace(connection=lambda _: connection, clock=self.committee.clock, profile=profile)
-        made = Listing(session, self, owner or self.committee.owner)
+        made = ServiceListing(session, self, owner or self.committee.owner)
         made._inherited = AsyncMock(return_value=[])
         return made
 
@@ -143,7 +143,7 @@ def test_a_withheld_push_does_not_get_the_name_later(coordinator, command):
 def test_a_push_warns_if_only_a_stale_quorum_shows_its_name(coordinator, caplog, monkeypatch, by):
     """A member cannot sign under an inherited identity, so it only asks."""
     if by == "member":  # no transfer stands behind its team
-        monkeypatch.setattr(Listing, "_remove_elsewhere", AsyncMock(return_value=False))
+        monkeypatch.setattr(ServiceListing, "_remove_elsewhere", AsyncMock(return_value=False))
     committee, (ahead, *stale) = coordinator.committee, coordinator.names
     owner = (
         committee.owner
@@ -180,13 +180,13 @@ def test_a_revocation_by_id_is_entered_while_a_custodian_is_away(coordinator):
     assert coordinator.stated(ended(coordinator.who["identity"], revocation_id(bytes.fromhex(FIRST)))).digest
 
 
-def test_a_service_that_is_dated_ahead_is_revoked_while_a_custodian_is_away(coordinator):
+def test_a_service_is_revoked_while_a_custodian_is_away(coordinator):
     ahead = int(coordinator.committee.clock()) + 60
-    coordinator.list_services(ListedService("1" * 32, ahead, ahead + 3600))
+    coordinator.list_services(ListedService("1" * 32, ahead + 3600))
     coordinator.names.pop()
     with pytest.raises(UnavailableError, match="is in the ledger"):
         revoke(coordinator.listing().end_services, "model")
-    assert coordinator.stated(withdrawn(coordinator.who["identity"], "model")).means == str(ahead)
+    assert coordinator.stated(ended(coordinator.who["identity"], "1" * 32)).digest
 
 
 def test_an_inherited_grant_is_part_of_what_a_revocation_reports(coordinator):
@@ -200,7 +200,7 @@ def test_an_inherited_grant_is_part_of_what_a_revocation_reports(coordinator):
 
 
 def test_an_update_ends_a_version_that_a_stale_quorum_has_hidden(coordinator):
-    seen, hidden, new, later = (ListedService(each * 32, START, START + 3600) for each in "1234")
+    seen, hidden, new, later = (ListedService(each * 32, START + 3600) for each in "1234")
     coordinator.list_services(seen)
     refused(Reason.NO_QUORUM, lambda: asyncio.run(coordinator.listing().end_versions("model", {seen.id}, new.id)))
     coordinator.list_services(seen, hidden, new, later)
@@ -281,7 +281,7 @@ def test_an_update_warns_if_a_custodian_lacks_the_end_of_an_unlisted_version(coo
     committee, (*others, behind), new = (
         coordinator.committee,
         coordinator.names,
-        ListedService("2" * 32, START, START + 9),
+        ListedService("2" * 32, START + 9),
     )
     coordinator.list_services(new)
 
@@ -323,11 +323,11 @@ def test_a_removal_proves_that_another_identity_has_nothing_to_remove(coordinato
 
 @pytest.mark.parametrize("third", ["answers", "is behind"])
 @pytest.mark.parametrize("fault", ["withheld", "refused"])
-@pytest.mark.parametrize("lost", [0, 1, 2])
+@pytest.mark.parametrize("lost", [0, 1])
 def test_a_lost_part_of_a_revocation_stops_no_other_and_is_reported(coordinator, lost, fault, third):
-    """The parts are the name, the name with a later date, and the id."""
+    """The parts are the name and the id."""
     ahead, honest, sent = int(coordinator.committee.clock()) + 60, coordinator.enter, []
-    coordinator.list_services(ListedService("1" * 32, ahead, ahead + 3600))
+    coordinator.list_services(ListedService("1" * 32, ahead + 3600))
     coordinator.names = coordinator.names[: 3 if third == "answers" else 2]
 
     async def lose_one(content, *, restricts):
@@ -342,7 +342,7 @@ def test_a_lost_part_of_a_revocation_stops_no_other_and_is_reported(coordinator,
     with pytest.raises(KeyquorumError, match="the disk is full" if fault == "refused" else "not known to be in the"):
         asyncio.run(methods._withdraw(coordinator.listing(), "model"))
     entered = coordinator.committee.ledger.contents.values()
-    assert [each in entered for each in sent] == [index != lost for index in range(3)]
+    assert [each in entered for each in sent] == [index != lost for index in range(2)]
 
 
 def test_removing_an_inherited_name_voids_a_withheld_push_of_the_heir(coordinator):

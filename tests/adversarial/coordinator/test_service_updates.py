@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.changes import Changes
-from keyquorum.data.listing import Listing
+from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum.jobs.services.methods import ServiceMethods
 from keyquorum.jobs.services.record import ServiceRecord
 from keyquorum_coordinator.api.access import JobRequests
@@ -24,7 +24,6 @@ from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_
 from tests.adversarial.transitions.test_overlapping_commands import delay
 from tests.integration.worker import test_inherited_services
 from tests.support.agents import describe
-from tests.support.ceremonies import refused
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import approve, continue_log, knowing_decided, vouch, withhold_decisions
 
@@ -112,31 +111,26 @@ async def test_a_service_from_before_the_upgrade_is_replaced_as_the_error_says(o
     assert all(node.changes.newest(mark) for node in older.committee.nodes.values())
 
 
-@pytest.mark.parametrize("first", ["inherited", "dated ahead"])
-async def test_no_update_slips_between_the_parts_of_a_revocation(owners, folder, monkeypatch, first):
-    subject, honest, parts = bytes(32), Listing._withdraw, []
-    if first == "inherited":
-        _, subject = await owners.service(giver := owners.new("bob"), "bob")
-        await owners.transfer(giver, owners.alice)
-        monkeypatch.setenv("KEYQUORUM_FOR", "bob")
-    else:
-        listed = ListedService(revocation_id(subject), int(time.time()) + 60, 2**32)
-        value = ServiceValue(owner="alice", identity=owners.alice.identity.public, name="model", services=(listed,))
-        await owners.enter(owners_change(owners.committee, owners.alice.identity, value))
+@pytest.mark.parametrize("part", [1, 2])
+async def test_no_update_slips_between_the_parts_of_a_revocation(owners, folder, monkeypatch, part):
+    honest, parts, made = ServiceListing._withdraw, [], []
+    _, subject = await owners.service(giver := owners.new("bob"), "bob")
+    await owners.transfer(giver, owners.alice)
+    monkeypatch.setenv("KEYQUORUM_FOR", "bob")
     show_only(monkeypatch, subject)
 
     async def delayed(*given):
         parts.append(given)
-        if len(parts) == (1 if first == "inherited" else 2):
+        if len(parts) == part:
             monkeypatch.setattr(client._session, "clock", lambda: time.time() + 62)
-            await client.service_update(folder, **TERMS)
+            made.append(await client.service_update(folder, **TERMS))
         await honest(*given)
 
-    monkeypatch.setattr(Listing, "_withdraw", delayed)
+    monkeypatch.setattr(ServiceListing, "_withdraw", delayed)
     async with connect(owners.scene) as client:
-        await fails(Reason.STATE, client.service_revoke("model"))
         await client.service_revoke("model")
-        assert await (await Listing.of(client._session)).services("model") == ()
+        assert made
+        assert await (await ServiceListing.of(client._session)).services("model") == ()
 
 
 @pytest.mark.parametrize("behind", ["for the marks", "in a fork"])
@@ -160,49 +154,29 @@ async def test_a_stale_quorum_hides_no_revocation_from_a_delayed_update(owners, 
     async with connect(owners.scene) as client:
         first = await client.service_create(folder, **TERMS)
         mark = ended(owners.alice.identity.public, revocation_id(bytes.fromhex(first.manifest_sha256))).tag
-        delay(monkeypatch, Listing, "service", revoke)
+        delay(monkeypatch, ServiceListing, "service", revoke)
         await fails(Reason.NO_QUORUM, client.service_update(folder))
         assert [each.id for each in await client.services()] == [first.id]
 
 
-async def test_no_update_slips_between_the_last_readings_of_a_revocation(owners, folder, monkeypatch):
-    """The coordinator delays both withdrawals, and then the question whether the listed version has ended."""
-    made, honest_withdraw, honest_read = [], Listing._withdraw, Changes.read
-    public = owners.alice.identity.public
-
-    async def update():
-        monkeypatch.setattr(other._session, "clock", lambda: time.time() + 2 * len(made))
-        made.append(await other.service_update(folder))
-
-    async def withdraw(own, *given):
-        if own._session is client._session and len(made) < 3:
-            await update()
-        await honest_withdraw(own, *given)
-
-    async def read(own, topics, **how):
-        mark = ended(public, revocation_id(bytes.fromhex(made[-1].manifest_sha256)))
-        if own._connection is client._session.connection("owner") and len(made) == 3 and mark in topics:
-            await update()
-        return await honest_read(own, topics, **how)
-
+async def test_a_list_that_is_held_back_over_a_revocation_is_void(owners, folder, monkeypatch):
     async with connect(owners.scene) as client, connect(owners.scene) as other:
-        made.append(await other.service_create(folder, **TERMS))
-        monkeypatch.setattr(client._services, "_stored", AsyncMock(return_value=made[:]))
-        monkeypatch.setattr(Listing, "_withdraw", withdraw)
-        monkeypatch.setattr(Changes, "read", read)
-        await fails(Reason.NO_QUORUM, client.service_revoke("model"))
-        await client.service_revoke("model")
-        assert await (await Listing.of(client._session)).services("model") == ()
+        await client.service_create(folder, **TERMS)
+        delay(monkeypatch, Changes, "enter", lambda: other.service_revoke("model"))
+        await fails(Reason.REVOKED, client.service_create(folder, **TERMS))
+        assert await (await ServiceListing.of(client._session)).services("model") == ()
+        await client.service_create(folder, **TERMS)
+        assert [each.state for each in await client.services()] == ["active", "revoked"]
 
 
 @pytest.mark.parametrize("shown", ["no list", "an earlier list"])
 def test_a_fork_hides_no_version_from_a_revocation_that_is_in_force(five, shown):
-    """Two custodians are corrupt, and a third is in their fork. The version is dated after the revocation."""
+    """Two custodians are corrupt, and a third is in their fork."""
     coordinator, now, honest = Coordinator(five), int(five.clock()), five.ids[3:]
     corrupt, coordinator.names = five.ids[:2], five.ids[:3]
     if shown == "an earlier list":
-        coordinator.list_services(ListedService("1" * 32, now, now + 3600))
-    hidden, fork = ListedService("2" * 32, now + 60, now + 3600), five.ledger.fork(five.ledger.size)
+        coordinator.list_services(ListedService("1" * 32, now + 3600))
+    hidden, fork = ListedService("2" * 32, now + 3600), five.ledger.fork(five.ledger.size)
     value = ServiceValue(**coordinator.who, name="model", services=(hidden,))
     five.ledger.enter(listed := owners_change(five, five.owner.identity, value))
     vouch(five, honest, corrupt)
@@ -216,17 +190,17 @@ def test_a_fork_hides_no_version_from_a_revocation_that_is_in_force(five, shown)
         return ask(five, (), [digest]).confirmation(digest, restricts=restricts)
 
     coordinator.enter = enter_in_both
-    refused(Reason.NO_QUORUM, revoke, coordinator.listing().end_services, "model")
+    revoke(coordinator.listing().end_services, "model")
+    assert all(five.nodes[name].changes.newest(ended(value.identity, hidden.id)) for name in honest)
 
 
 @pytest.mark.parametrize("is_first", [True, False])
 def test_a_revocation_voids_a_list_that_a_continuation_has_left_out(committee, is_first):
-    """The lost version is dated after the revocation."""
     coordinator, now, old = Coordinator(committee), int(committee.clock()), committee.ledger
     if not is_first:
-        coordinator.list_services(ListedService("1" * 32, now, now + 3600))
+        coordinator.list_services(ListedService("1" * 32, now + 3600))
     withhold_decisions(committee)
-    coordinator.list_services(ListedService("2" * 32, now + 60, now + 3600))
+    coordinator.list_services(ListedService("2" * 32, now + 3600))
     *before, lost = sorted(old.contents)
     continue_log(committee, old.checkpoint().checkpoint, before)
     vouch(committee)
@@ -234,9 +208,6 @@ def test_a_revocation_voids_a_list_that_a_continuation_has_left_out(committee, i
         approve(node, "continuation")
     vouch(committee)
     committee.clock.now += 1
-    deceived = coordinator.listing()
-    deceived._update = AsyncMock()  # the coordinator withholds the new list
-    refused(Reason.NO_QUORUM, revoke, deceived.end_services, "model")
     revoke(coordinator.listing().end_services, "model")
     enter(committee, old.contents[lost])
     assert committee.nodes["ch-1"].changes.index_of(name_of(old.contents[lost]).digest) is None

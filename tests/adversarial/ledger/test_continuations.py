@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry
 
 from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
-from keyquorum_core.changes.owners import CipherValue, DataSetValue, ListedGrant, Withdrawal, ended, withdrawn
+from keyquorum_core.changes.owners import CipherValue, DataSetValue, ListedGrant, Withdrawal, cleared, ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.delegate import Delegate
@@ -172,7 +172,7 @@ def test_a_continuation_that_drops_a_revocation_does_not_undo_it_even_with_appro
     committee.clock.now += 10
     withhold_decisions(committee)
     change = revoke(committee)
-    revoked_at = committee.nodes["ch-1"].changes.newest(withdrawn(owner, "api")).means
+    running_hash = committee.nodes["ch-1"].changes.newest(cleared(owner, "alice", "api")).means
     continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
     assert set(vouch(committee)) == set(committee.ids)
     for node in committee.nodes.values():
@@ -183,7 +183,7 @@ def test_a_continuation_that_drops_a_revocation_does_not_undo_it_even_with_appro
     committee.open_all()
     node = committee.nodes["ch-1"]
     assert node.changes.newest(ended(owner, GRANT)) is not None
-    assert node.changes.newest(withdrawn(owner, "api")).means == revoked_at
+    assert node.changes.newest(cleared(owner, "alice", "api")).means == running_hash
     assert node.changes.decided(ended(owner, GRANT)) is None
     enter_offers(committee, "ch-1")
     vouch(committee)
@@ -219,7 +219,7 @@ def test_a_kept_withdrawal_does_not_hide_a_later_one_from_before_the_approval(co
     withhold_decisions(committee)
     revoke(committee)
     committee.clock.now += 10
-    later, signed_at = withdrawal(committee, service="api"), committee.clock.now
+    later = withdrawal(committee, service="api")
     continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
     committee.ledger.enter(later)
     committee.clock.now += 10
@@ -227,7 +227,8 @@ def test_a_kept_withdrawal_does_not_hide_a_later_one_from_before_the_approval(co
     node = committee.nodes["ch-1"]
     approve(node, "continuation")
     vouch(committee)
-    assert node.changes.newest(withdrawn(committee.owner.identity.public, "api")).means == str(signed_at)
+    in_log, _ = node.changes.restricting(cleared(committee.owner.identity.public, "alice", "api"))
+    assert in_log.content == later
 
 
 def test_a_change_that_a_kept_one_hides_is_named_before_it_is_decided(committee):
@@ -289,9 +290,11 @@ def test_a_second_continuation_keeps_the_later_of_two_lost_withdrawals(committee
     committee.ledger.enter(older if second == "older" else withdrawal(committee, service="api"))
     vouch(committee)
     leave_out_last_change(committee)
-    mark = withdrawn(committee.owner.identity.public, "api")
+    mark = cleared(committee.owner.identity.public, "alice", "api")
     for node in committee.nodes.values():
-        assert max(int(each.means) for each in node.changes.restricting(mark)) == committee.clock.now
+        assert (
+            max(peek_bulletin(each.content).issued_at for each in node.changes.restricting(mark)) == committee.clock.now
+        )
 
 
 def test_a_second_continuation_does_not_exchange_a_kept_value_for_the_one_before(committee):

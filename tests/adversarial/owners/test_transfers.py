@@ -258,7 +258,7 @@ def test_only_a_listed_service_outlasts_its_owner(scene):
         return scene.outcome(committee.worker_request(scene.evidence, envelope, scene.signing, egress=egress))
 
     running, unlisted, job = service(True), service(False), gate.signed(committee)
-    entry = ListedService(revocation_id(peek_request(running).binding().subject), gate.START, gate.START + 9999)
+    entry = ListedService(revocation_id(peek_request(running).binding().subject), gate.START + 9999)
     value = ServiceValue(owner="alice", identity=alice.identity.public, name="model", services=(entry,))
     enter(committee, owners_change(committee, alice.identity, value))
     assert (runs(running), runs(unlisted), runs(job, ())) == ("ok", "ok", "ok")

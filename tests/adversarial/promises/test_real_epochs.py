@@ -230,7 +230,7 @@ async def test_a_quorum_of_an_earlier_rule_cannot_choose_an_agents_service(older
 
     async def listed(signer):
         liars = EarlierQuorum(committee, certificate, earlier, signer)
-        entry = ListedService(revocation_id(liars.subject), liars.manifest.issued_at, liars.manifest.not_after)
+        entry = ListedService(revocation_id(liars.subject), liars.manifest.not_after)
         value = ServiceValue(owner="alice", identity=signer.public, name="model", services=(entry,))
         await scene.running.server.changes.enter(owners_change(committee, signer, value))
         await scene.running.server.changes.take_offers(decide=True)

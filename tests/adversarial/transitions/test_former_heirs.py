@@ -11,9 +11,10 @@ import pytest
 
 from keyquorum.admin.transfers import _warn_of_lost_name
 from keyquorum.cluster.heirs import require_own
-from keyquorum.data.listing import Listing, revocation_report
+from keyquorum.data.listing import revocation_report
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.jobs.reviews.methods import ReviewMethods
+from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.changes.owners import (
     CipherValue,
     DataSetValue,
@@ -54,7 +55,7 @@ def recover(scene, carol):
 
 def sign_and_retire(scene, carol):
     who = {"owner": "hospital", "identity": scene.bob.identity.public}
-    services = (ListedService(revocation_id(SUBJECT), gate.START, 2**32),)
+    services = (ListedService(revocation_id(SUBJECT), 2**32),)
     for value in (
         ServiceValue(**who, name="model", services=services),
         CipherValue(**who, key_id=CIPHER.key_id, name=CIPHER.name, oldest=7),
@@ -181,7 +182,7 @@ def test_an_heir_lists_nothing_that_a_retired_key_has_signed(scene, bob, then):
     if bob == "has lost the name":
         recover(scene, carol)
     grants |= {"his own": adds_grant(scene, scene.bob, scene.bob), "planted": adds_grant(scene, scene.bob, hospital)}
-    services = (ListedService(revocation_id(SUBJECT), gate.START, 2**32),)
+    services = (ListedService(revocation_id(SUBJECT), 2**32),)
     value = ServiceValue(owner="hospital", identity=hospital.identity.public, name="model", services=services)
     enter(scene.committee, heirs_change(scene, scene.bob, value))
     if bob == "is robbed":
@@ -212,7 +213,7 @@ def alices_service(scene):
     def runs():
         return scene.outcome(committee.worker_request(scene.evidence, service, scene.signing, egress=("*",)))
 
-    entry = ListedService(revocation_id(peek_request(service).binding().subject), gate.START, gate.START + 9999)
+    entry = ListedService(revocation_id(peek_request(service).binding().subject), gate.START + 9999)
     return ServiceValue(owner="alice", identity=alice.identity.public, name="model", services=(entry,)), runs
 
 
@@ -225,8 +226,8 @@ def test_a_thief_of_the_heirs_key_brings_back_no_withdrawn_service(scene):
     enter(committee, owners_change(committee, alice.identity, Withdrawal(**who, service="model")))
     assert runs() is Reason.REVOKED
     scene.transfer(alice, name="alice")
-    later = replace(value.services[0], issued_at=gate.START + 5000)
-    enter(committee, heirs_change(scene, scene.bob, replace(value, services=(later,))))
+    after = scene.node.changes.newest(value.cleared).means
+    enter(committee, heirs_change(scene, scene.bob, replace(value, after=after)))
     enter(committee, scene.revocation(scene.bob))
     scene.transfer(scene.bob, carol, name="bob", by_operators=True)
     assert runs() is Reason.REVOKED
@@ -241,7 +242,7 @@ def test_no_grant_hides_from_the_heir_in_a_list_of_another_name(scene, command):
     enter(scene.committee, heirs_change(scene, scene.hospital, replace(value, owner="other")))
     scene.transfer()
     own = scene.sealed(scene.heir)
-    listing = asyncio.run(Listing.of(session_of(scene, scene.heir, own)))
+    listing = asyncio.run(ServiceListing.of(session_of(scene, scene.heir, own)))
     asyncio.run(listing.name(own) if command == "push" else listing.remove(own, by_name=True))
     assert scene.uses(grant) is Reason.GRANT
 
@@ -251,7 +252,7 @@ def test_an_heir_lists_no_grant_under_another_of_its_names(scene):
     header = scene.sealed(scene.heir)
     grant = Grant(header.digest, "alice", gate.START, gate.START + 9999, secrets.token_hex(16))
     for keys, expected in ((scene.bob, Reason.UNKNOWN_OWNER), (scene.heir, "ok")):
-        listing = asyncio.run(Listing.of(session_of(scene, keys, header)))
+        listing = asyncio.run(ServiceListing.of(session_of(scene, keys, header)))
         assert outcome(listing.grant(header, grant)) == expected
 
 
@@ -260,13 +261,13 @@ def test_no_service_hides_from_the_heirs_update_in_a_list_of_another_name(scene)
     value, runs = alices_service(scene)
     enter(committee, owners_change(committee, alice.identity, replace(value, owner="other")))
     scene.transfer(alice, name="alice")
-    listing = asyncio.run(Listing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
+    listing = asyncio.run(ServiceListing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
     assert (asyncio.run(listing.services("model")), runs()) == ((), Reason.GRANT)
 
 
 def test_an_agent_takes_no_service_from_a_list_of_another_name(scene):
-    services = (ListedService(revocation_id(SUBJECT), gate.START, 2**32),)
-    for owner, expected in (("hospital", "ok"), ("other", Reason.NO_QUORUM)):
+    services = (ListedService(revocation_id(SUBJECT), 2**32),)
+    for owner, expected in (("other", Reason.NO_QUORUM), ("hospital", "ok")):
         value = ServiceValue(owner=owner, identity=scene.hospital.identity.public, name="model", services=services)
         enter(scene.committee, heirs_change(scene, scene.hospital, value))
         assert outcome(agent_asks(scene, scene.hospital)) == expected
@@ -295,7 +296,7 @@ def test_a_thief_of_the_heirs_key_brings_back_no_grant_that_it_hid_from_a_remova
     scene.transfer()
     enter(scene.committee, heirs_change(scene, scene.bob, replace(value, **hidden)))
     own = scene.sealed(scene.heir, name="scans")
-    listing = asyncio.run(Listing.of(session_of(scene, scene.heir, own)))
+    listing = asyncio.run(ServiceListing.of(session_of(scene, scene.heir, own)))
     asyncio.run(listing.remove(own, by_name=True))
     enter(scene.committee, heirs_change(scene, scene.bob, value), scene.revocation(scene.bob))
     scene.transfer(scene.bob, carol, name="bob", by_operators=True)
@@ -349,7 +350,7 @@ def test_an_heirs_approval_names_the_grant_that_it_has_listed(scene, monkeypatch
     monkeypatch.setattr(methods, "_decide", AsyncMock())
     monkeypatch.setattr(methods._grants, "grants", AsyncMock(return_value=[]))
     approved = asyncio.run(methods.grant_approve(review.request.id, "read"))
-    listed = asyncio.run(asyncio.run(Listing.of(session)).grants_to(header.digest, "alice"))
+    listed = asyncio.run(asyncio.run(ServiceListing.of(session)).grants_to(header.digest, "alice"))
     assert [each.id for each in listed] == [approved.answer]
 
 
@@ -361,21 +362,21 @@ def test_a_false_entry_hides_no_grant_from_the_heirs_narrower_one(scene, false):
     value = DataSetValue(owner="hospital", identity=giver.public, name="cohort", digest=header.digest, grants=grants)
     enter(scene.committee, heirs_change(scene, scene.hospital, value))
     scene.transfer()
-    listing = asyncio.run(Listing.of(session_of(scene, scene.heir, header)))
+    listing = asyncio.run(ServiceListing.of(session_of(scene, scene.heir, header)))
     asyncio.run(listing.grant(header, replace(wide, runs=1, regions=("eu",), signer=scene.bob.identity.public)))
     assert scene.uses(wide.sign(giver)) is (Reason.GRANT if false else Reason.REVOKED)
 
 
-@pytest.mark.parametrize("date", [2**53 - 601, 2**53 - 600, 2**53 - 1])
+@pytest.mark.parametrize("date", [0, 2**53 - 1])
 def test_no_date_keeps_a_service_from_a_revocation_by_name(scene, date):
     """The coordinator hides the service's id."""
     committee, alice = scene.committee, scene.committee.owner
     value, runs = alices_service(scene)
-    value = replace(value, services=(replace(value.services[0], issued_at=date),))
+    value = replace(value, services=(replace(value.services[0], not_after=date),))
     enter(committee, owners_change(committee, alice.identity, value))
     scene.transfer(alice, name="alice")
     assert runs() == "ok"
-    listing = asyncio.run(Listing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
+    listing = asyncio.run(ServiceListing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
     with revocation_report() as report:
         asyncio.run(listing.end_services(report, "model"))
     assert runs() is Reason.REVOKED
@@ -385,11 +386,11 @@ def test_the_date_0_keeps_no_service_from_an_update(scene):
     """The coordinator hides the service's id."""
     committee, alice = scene.committee, scene.committee.owner
     value, runs = alices_service(scene)
-    value = replace(value, services=(replace(value.services[0], issued_at=0),))
+    value = replace(value, services=(replace(value.services[0], not_after=0),))
     enter(committee, owners_change(committee, alice.identity, value))
     scene.transfer(alice, name="alice")
     assert runs() == "ok"
-    listing = asyncio.run(Listing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
+    listing = asyncio.run(ServiceListing.of(session_of(scene, replace(scene.bob, name="alice"), scene.header)))
     earlier = {each.id for each in asyncio.run(listing.services("model"))}
     new = SimpleNamespace(service=SimpleNamespace(name="model"), issued_at=gate.START, not_after=2**32)
     asyncio.run(listing.service(new, "ab" * 16))
@@ -402,7 +403,7 @@ def test_a_recovery_brings_back_no_grant_that_the_new_identity_has_revoked(scene
     revoked, kept = (adds_grant(scene, scene.hospital, scene.hospital) for _ in range(2))
     again = scene.admit("hospital")
     for keys, grant in ((again, revoked), (scene.heir, kept)):
-        listing = asyncio.run(Listing.of(session_of(scene, keys, scene.header)))
+        listing = asyncio.run(ServiceListing.of(session_of(scene, keys, scene.header)))
         with revocation_report() as report:
             asyncio.run(listing.end(report, [Grant.peek(grant).id], "the grant"))
     scene.transfer(heir=again, by_operators=True)

@@ -89,7 +89,7 @@ def test_a_delegation_that_has_ended_is_not_listed_again(coordinator, meanwhile)
 def test_an_end_that_is_in_force_is_not_called_failed(coordinator):
     """The withdrawal enters. Only the shorter list comes too late."""
     committee, honest = coordinator.committee, coordinator.enter
-    coordinator.list_services(*(ListedService(each, START, START + 3600) for each in (OLD, FIRST)))
+    coordinator.list_services(*(ListedService(each, START + 3600) for each in (OLD, FIRST)))
 
     async def delaying(content, *, restricts):
         change = peek_bulletin(content)

@@ -8,9 +8,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.data.listing import Listing, revocation_report
+from keyquorum.data.listing import revocation_report
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
+from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_coordinator.api.changes import _may_read
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -24,7 +25,7 @@ template, scene = test_transfers.template, test_transfers.scene
 
 
 def listing_of(scene, keys):
-    return asyncio.run(Listing.of(session_of(scene, keys, scene.header)))
+    return asyncio.run(ServiceListing.of(session_of(scene, keys, scene.header)))
 
 
 def pushes(scene, keys, name):
@@ -184,7 +185,7 @@ def test_a_removal_that_is_delayed_over_a_recovery_takes_the_name_and_the_grants
 
     async def inherit_and_push(*_, **__):
         scene.transfer(heir=again, by_operators=True)
-        await (await Listing.of(session_of(scene, again, header))).name(header)
+        await (await ServiceListing.of(session_of(scene, again, header))).name(header)
         grants.append(adds_grant(scene, again, again))
 
     monkeypatch.setattr("keyquorum.data.storage_methods.require_unused", inherit_and_push)

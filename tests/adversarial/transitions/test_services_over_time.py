@@ -6,7 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.data.listing import Listing, revocation_report
+from keyquorum.data.listing import revocation_report
+from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.errors import Reason
 from tests.adversarial.owners import test_transfers
 from tests.adversarial.owners.test_unwanted_transfers import session_of
@@ -30,17 +31,16 @@ def test_a_second_inheritance_brings_back_no_service_that_the_heir_has_ended(sce
     scene.transfer(scene.admit("alice"), name="alice")
     session = session_of(scene, replace(scene.bob, name=owner), scene.header)
     session.profile.principal = lambda _: SimpleNamespace(name=owner, actor="bob")
-    listing = asyncio.run(Listing.of(session))
+    listing = asyncio.run(ServiceListing.of(session))
     new = SimpleNamespace(service=SimpleNamespace(name=name), issued_at=gate.START, not_after=2**32)
     asyncio.run(listing.service(new, "ab" * 16))
     if command == "update":
         asyncio.run(listing.end_versions(name, (), "ab" * 16))
     else:
         with revocation_report() as report:
-            assert asyncio.run(listing.end_services(report, name))
+            asyncio.run(listing.end_services(report, name))
     scene.transfer(lost, name="alice", by_operators=True)
-    # An heir has one list for each service's name, whichever owner's name it acts under.
-    assert runs() == (Reason.REVOKED if name == "model" else "ok")
+    assert runs() == (Reason.REVOKED if ends == "alice/model" else "ok")
 
 
 @pytest.mark.parametrize("backup", ["before", "after"])

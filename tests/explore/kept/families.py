@@ -179,28 +179,32 @@ def _unlisted_grants() -> Family:
         ),
     }
     early, late = _grant("00", "d1", listed=False), _grant("09", "d1", listed=False, issued_at=NOW + 1)
-    return Family((), acts, {"early": early, "late": late})
+    return Family((), acts, {"early": early, "late": late}, "early late")
 
 
 def _services() -> Family:
-    dates = {"01": NOW, "02": NOW + 5000}
-
-    def only(*ids):
-        services = tuple(owners.ListedService(each * 16, dates[each], END) for each in ids)
-        return owned(owners.ServiceValue(**OF_ALICE, name="api", services=services))
+    def only(*ids, is_old=False):
+        services = tuple(owners.ListedService(each * 16, END) for each in ids)
+        value = owners.ServiceValue(**OF_ALICE, name="api", services=services)
+        if is_old:
+            return owned(value)
+        after = cache(lambda means: owned(replace(value, after=means)))
+        return lambda newest, now: after(getattr(newest(value.cleared), "means", ""))(newest, now)
 
     def request(own):
         service = SimpleNamespace(name="api", listed=True)
-        manifest = SimpleNamespace(owner="alice", owner_identity=ALICE, service=service, issued_at=dates[own])
+        manifest = SimpleNamespace(owner="alice", owner_identity=ALICE, service=service)
         return lambda at: _rights(at).require_service(manifest, bytes.fromhex(own * 32))
 
     withdrawal = owners.Withdrawal(**OF_ALICE, service="api")
     acts = {
         "update": Act(only("02"), "old"),
-        "withdraw": Act(owned(withdrawal), "old"),
-        "withdraw for a later date": Act(owned(withdrawal, later=5000), "old postdated"),
+        "withdraw": Act(owned(withdrawal), "old other withheld"),
+        "withdraw with a later date": Act(owned(withdrawal, later=5000), "old other withheld"),
+        "a withheld list": Act(only("02", "03", is_old=True), "old"),
     }
-    return Family((only("01", "02"),), acts, {"old": request("01"), "postdated": request("02")}, "old postdated")
+    requests = {"old": request("01"), "other": request("02"), "withheld": request("03")}
+    return Family((only("01", "02"),), acts, requests, "old other withheld")
 
 
 def _teams() -> Family:

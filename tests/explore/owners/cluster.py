@@ -10,8 +10,8 @@ import asyncio
 from functools import partial
 from types import SimpleNamespace as Stub
 
-from keyquorum.data.listing import Listing
 from keyquorum.jobs.services import methods
+from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import UPGRADED
@@ -165,7 +165,7 @@ class Client(methods.ServiceMethods):
             inherited=set(),
             changes=lambda _: cluster,
         )
-        self.listing = Listing(self._session, cluster, keys)
+        self.listing = ServiceListing(self._session, cluster, keys)
         self._stored = partial(asyncio.sleep, 0, [])
 
     async def update(self, service) -> None:

@@ -218,7 +218,7 @@ class Story:
     def new_service(self, signer: str, date: int, *, listed: bool = True) -> Right:
         service, subject = Stub(name=SERVICE.name, listed=listed), self.random.randbytes(32)
         manifest = Stub(owner=NAME, owner_identity=public(signer), service=service, issued_at=date, not_after=END)
-        entry = ListedService(revocation_id(subject), date, END)
+        entry = ListedService(revocation_id(subject), END)
         self.tell(f"({signer} signs {entry.id[:4]} at {date}, {listed=})")
         return Right(entry.id, signer, signer, entry, not listed, manifest=manifest, subject=subject)
 
@@ -268,13 +268,11 @@ class Story:
 
     async def create(self) -> None:
         new = self.new_service(self.controller, self.cluster.now)
-        await self.command(
-            lambda client: client.listing.service(new.manifest, new.id), new=new, may_fail=[Reason.EXISTS]
-        )
+        await self.command(lambda client: client.listing.service(new.manifest, new.id), new=new)
 
     async def update(self) -> None:
         new = self.new_service(self.controller, self.cluster.now)
-        await self.command(lambda client: client.update(new), bool, new=new, may_fail=[Reason.EXISTS, *self.no_service])
+        await self.command(lambda client: client.update(new), bool, new=new, may_fail=self.no_service)
 
     async def revoke_name(self) -> None:
         await self.command(lambda client: client.service_revoke(SERVICE.name), bool, may_fail=self.no_service)
@@ -339,13 +337,14 @@ class Story:
         if self.pick(True, False):
             date = self.mostly(self.cluster.now, self.a_date())
             self.rights.append(self.new_service(under, date, listed=not self.is_old(under, under)))
-        entries = self.entries(under, lambda: {self.mostly("issued_at", "not_after"): self.a_date()})
+        entries = self.entries(under, lambda: {"not_after": self.a_date()})
         value = ServiceValue(owner=self.mostly(NAME, "bob"), identity=public(under), name=SERVICE.name)
-        self.forge(who, under, replace(value, services=entries), entries)
+        after = self.mostly(self.cluster.newest(value.cleared).means, "")
+        self.forge(who, under, replace(value, services=entries, after=after), entries)
 
     async def withdraw(self) -> None:
         (under, who), date = self.parties(), min(self.a_date(), MAX_INTEGER - PATIENCE)
-        self.tell(who, "under", under, "until", date)
+        self.tell(who, "under", under, "at", date)
         self.cluster.sign(who, Withdrawal(owner=NAME, identity=public(under), service=SERVICE.name), date)
 
     async def member_signs(self) -> None:

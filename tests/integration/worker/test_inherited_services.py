@@ -11,10 +11,9 @@ from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum.data.small.epochs import Epochs
 from keyquorum_coordinator.api.acting import Acting
-from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal, ended
+from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal, ended, service_topic
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
-from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
@@ -74,7 +73,7 @@ class Owners:
     async def service(self, signer, owner="alice", *, listed=True, entered=True, name="model"):
         now, subject, identity = int(time.time()), os.urandom(32), signer.identity.public
         if listed and entered:
-            services = (ListedService(revocation_id(subject), now, now + 9999),)
+            services = (ListedService(revocation_id(subject), now + 9999),)
             value = ServiceValue(owner=owner, identity=identity, name=name, services=services)
             await self.enter(owners_change(self.committee, signer.identity, value))
         service = SimpleNamespace(name=name, listed=listed)
@@ -206,7 +205,7 @@ async def test_a_custodian_states_an_inherited_service_only_to_a_caller_that_kno
     await owners.transfer(lost, owners.alice)
 
     def stated(*ids):
-        topics = Topic(ServiceValue.KIND, "model", identity), *(ended(identity, each) for each in ids)
+        topics = service_topic(identity, "alice", "model"), *(ended(identity, each) for each in ids)
         question = Question("00" * 16, tuple(sorted(each.tag for each in topics)), owner="alice")
         return state(owners.committee.nodes["ch-1"], question).passed_on
 
@@ -249,7 +248,7 @@ async def test_an_agent_runs_only_what_the_ledger_lists(owners, monkeypatch):
     await owners.expect(await owners.service(owners.alice, entered=False), runs=False)
     late = await owners.service(first, entered=False)
     await owners.expect(late, runs=False)
-    services = (ListedService(revocation_id(late[1]), late[0].issued_at, 2**32),)
+    services = (ListedService(revocation_id(late[1]), 2**32),)
     value = ServiceValue(owner="alice", identity=first.identity.public, name="model", services=services)
 
     async def with_another_list(self, method, request):

@@ -223,7 +223,7 @@ class World:
             epoch=self.epoch, options=options, not_after=now + seconds, classification=classification
         )
         payload = manifest.payload(signed)
-        listed = ListedService(revocation_id(manifest.subject(payload)), now, signed.not_after)
+        listed = ListedService(revocation_id(manifest.subject(payload)), signed.not_after)
         self._change(self.alice, ServiceValue, name=name, services=(listed,))
         first = self.committee.ledger.append(submission_leaf(signed, payload, now, NO_POLICY).to_bytes()).index
         subject = outlook_pb2.Subject(kind="service", id=manifest.job_id(payload), owner="alice", name=name)

@@ -234,13 +234,13 @@ def test_a_service_runs_only_while_the_ledger_has_decided_on_it(scene, committee
     require = Rights(node.changes, node.gate.revoked_grants).require_service
     who = {"owner": "alice", "identity": signer.public}
     refused(Reason.GRANT, require, signed, subject)
-    listed = ServiceValue(**who, name="model", services=(ListedService(revocation_id(subject), START, START + 9),))
+    listed = ServiceValue(**who, name="model", services=(ListedService(revocation_id(subject), START + 9),))
     enter(committee, owners_change(committee, signer, listed), names=["ch-1"], cosigners=["ch-1", "is-1"])
     refused(Reason.LEDGER_UNWITNESSED, require, signed, subject)
     show(committee)
     require(signed, subject)
     other = bytes([1]) * 32
-    both = replace(listed, services=(*listed.services, ListedService(revocation_id(other), START, START + 9)))
+    both = replace(listed, services=(*listed.services, ListedService(revocation_id(other), START + 9)))
     enter(committee, owners_change(committee, signer, both), names=["ch-1"], cosigners=["ch-1", "is-1"])
     refused(Reason.LEDGER_UNWITNESSED, require, signed, other)
     enter(committee, owners_change(committee, signer, Withdrawal(**who, service="model")))

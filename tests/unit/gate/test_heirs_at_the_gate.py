@@ -39,7 +39,7 @@ class AlicesService:
         self.envelope = gate.signed(committee, options=options)
         asked = peek_request(self.envelope)
         self.manifest, self.binding = asked.document, asked.binding()
-        entry = ListedService(revocation_id(self.binding.subject), self.manifest.issued_at, self.manifest.not_after)
+        entry = ListedService(revocation_id(self.binding.subject), self.manifest.not_after)
         value = ServiceValue(owner="alice", identity=alice.identity.public, name="model", services=(entry,))
         enter(committee, owners_change(committee, alice.identity, value))
 

@@ -126,10 +126,10 @@ def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
     let_ledger_decide(committee)
     node = committee.nodes["ch-1"]
 
-    def listing(envelope):
+    def listing(envelope, after=""):
         request = peek_request(envelope)
-        entry = ListedService(revocation_id(request.binding().subject), request.document.issued_at, START + 3600)
-        return owners_change(committee, scene.owner, ServiceValue(**who, name="model", services=(entry,)))
+        entry = ListedService(revocation_id(request.binding().subject), START + 3600)
+        return owners_change(committee, scene.owner, ServiceValue(**who, name="model", services=(entry,), after=after))
 
     old = scene.service(listed=case.startswith("listed"))
     if case == "listed before":
@@ -141,9 +141,9 @@ def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
     enter(committee, owners_change(committee, scene.owner, Withdrawal(**who, service="model")))
     if case == "listed afterwards":  # the coordinator has kept this change back
         enter(committee, listing(old))
-    refused(node, scene.request(old), "service", Reason.REVOKED)
+    refused(node, scene.request(old), "service", Reason.GRANT if case == "listed afterwards" else Reason.REVOKED)
     new = scene.service(listed=True, issued_at=START + 1)
-    enter(committee, listing(new))
+    enter(committee, listing(new, node.changes.newest(ServiceValue(**who, name="model").cleared).means))
     assert node.gate.release(scene.request(new))
 
 

@@ -91,7 +91,7 @@ def test_a_document_is_read_only_as_what_it_is():
         (RevocationList("ch-1", NOW, ()), {"revoked": ("no owner",)}),
         (WITHDRAWAL, {"ends": ("short",)}),
         (owners.ListedGrant(ID, "bob", NOW, NOW, "", ()), {"to": "Not a name"}),
-        (owners.ListedService(ID, NOW, NOW), {"id": "short"}),
+        (owners.ListedService(ID, NOW), {"id": "short"}),
         (owners.Notice(**WHO, notice=NOTICE), {"owner": "bob"}),
         (Question(ID), {"nonce": ""}),
         (TopicState(DIGEST), {"tag": "short"}),

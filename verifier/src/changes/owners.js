@@ -11,9 +11,9 @@ const INHERITED = ["data-set", "service", "withdrawal", "data-notice"];
 const sentence = is.printable(1, 200);
 
 /** Checks the body, which has `shape` beside the members of every owner, and that its signer may act for the owner. */
-export function ownerOf(change, state, shape, { delegable = false } = {}) {
+export function ownerOf(change, state, shape, { delegable = false, more = {} } = {}) {
   need(change.size <= MiB, "TOO_LARGE", "an owner's change is too large");
-  const optional = { signer: is.identity };
+  const optional = { signer: is.identity, ...more };
   if (delegable) optional.delegate = is.object({ name: is.name, identity: is.identity }, { issuer: is.text });
   const body = is.members("an owner's change", change.body, { owner: is.name, identity: is.identity, ...shape }, optional);
   need(!body.signer || !body.delegate, "MALFORMED", "a change names both an heir and a delegate");
@@ -91,20 +91,28 @@ function dataSet(change, state) {
 }
 
 function service(change, state) {
-  const services = is.list(is.object({ id, issued_at: is.count, not_after: is.count }), 0, 1024);
-  const { body, owner } = ownerOf(change, state, { name: is.name, services });
-  const before = state.get("service", body.name, owner)?.kept;
-  const inherited = before?.owner === body.owner ? before.services : [];
-  need(!body.signer || !added(inherited, body.services).length, "UNKNOWN_OWNER", "an heir lists a retired identity's service");
-  const ended = dropped(before?.services, body.services, owner);
-  return { marks: [mark("service", body.name, owner, "", { owner: body.owner, services: body.services }), ...ended] };
+  const services = is.list(is.object({ id, not_after: is.count }), 0, 1024);
+  const { body, owner } = ownerOf(change, state, { name: is.name, services, after: is.orEmpty(is.digest) });
+  const name = `${body.owner}/${body.name}`;
+  // The coordinator could keep a list, and enter it after the name was revoked.
+  need(body.after === (state.get("cleared", name, owner)?.means ?? ""), "REVOKED", "the name was revoked meanwhile");
+  const before = state.get("service", name, owner)?.kept ?? [];
+  need(!body.signer || !added(before, body.services).length, "UNKNOWN_OWNER", "an heir lists a retired identity's service");
+  return { marks: [mark("service", name, owner, body.after, body.services), ...dropped(before, body.services, owner)] };
 }
 
 function withdrawal(change, state) {
-  const { body, owner } = ownerOf(change, state, { ends: is.sorted(id, 0, 1024), service: is.orEmpty(is.name) });
+  const more = { spares_listed: (value) => value === true, nonce: id };
+  const { body, owner } = ownerOf(change, state, { ends: is.sorted(id, 0, 1024), service: is.orEmpty(is.name) }, { more });
   const marks = [mark("withdrawal", "", owner), ...body.ends.map((each) => mark("ended", each, owner))];
-  const latest = Math.max(change.issued_at, timeIn(state, "withdrawn", body.service, owner));
-  if (body.service) marks.push(mark("withdrawn", body.service, owner, latest));
+  const name = `${body.owner}/${body.service}`;
+  if (body.service) marks.push(mark("withdrawn", name, owner));
+  if (body.service && !body.spares_listed) {
+    const before = state.get("cleared", name, owner)?.means ?? "";
+    marks.push(mark("cleared", name, owner, H("keyquorum/v1/cleared", before, change.digest)));
+    const listed = state.get("service", name, owner);
+    if (listed?.means === before) marks.push(...dropped(listed.kept, [], owner));
+  }
   return { free: true, timeless: true, marks };
 }
 

@@ -58,7 +58,7 @@ export function endOfTransfer(state, digest) {
     return [mark("waiting", digest, null, "cancelled")];
   }
   // The coordinator could keep the custodians' words until the operators who have signed are replaced.
-  if (step.order && !isStillOrdered(step.order, state)) return [mark("waiting", digest, null, "cancelled")];
+  if (step.order && !isStillOrdered(step.order, position, state)) return [mark("waiting", digest, null, "cancelled")];
   const means = [step.owner, step.heir, step.heir_fingerprint, step.by_operators ? "operators" : "owner"].join(" ");
   const marks = [mark("waiting", digest, null, "over"), mark("retired", step.fingerprint, null, means)];
   marks.push(mark("heir", step.heir_fingerprint, null, step.heir));
@@ -72,11 +72,12 @@ export function endOfTransfer(state, digest) {
   return marks;
 }
 
-/** Whether the operators of the newest roster have signed this transfer, and that roster is not revoked. */
-function isStillOrdered(change, state) {
+/** Whether the operators of the newest roster have signed this transfer, and that roster was not revoked while it waited. */
+function isStillOrdered(change, position, state) {
   try {
     signedByOperators(change, state);
-    return !state.isRevoked(state.roster.digest, "roster");
+    const last = state.get("revoked-roster", state.roster.digest);
+    return !last || (last.means === "lifted" && last.position < position);
   } catch (error) {
     if (!(error instanceof Refusal)) throw error;
     return false;

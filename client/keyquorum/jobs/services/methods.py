@@ -21,7 +21,7 @@ from keyquorum.cluster.heirs import is_own
 from keyquorum.cluster.keys import fetch_key
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import Listing, revocation_report
+from keyquorum.data.listing import revocation_report
 from keyquorum.data.methods import DataMethods
 from keyquorum.data.notices import track
 from keyquorum.data.sealed.sealing import Sealer, describe
@@ -31,6 +31,7 @@ from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.services.folder import read_service
+from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum.jobs.services.record import EARLIER, ServiceRecord
 from keyquorum.jobs.submit import prepare
 from keyquorum.legacy.receipts import require_receipts
@@ -99,7 +100,7 @@ class ServiceMethods:
         found = await _read(folder, progress)
         assert found.settings.options.service is not None  # noqa: S101 - read_service sets it
         name = found.settings.options.service.name
-        listing = await Listing.of(self._session)
+        listing = await ServiceListing.of(self._session)
         stored = [each for each in await self._stored() if each.name == name and each.state not in ("revoked", EARLIER)]
         # The coordinator could hide a version, so that its secrets stay in use.
         follows = _predecessors(listing, name, stored, () if listing is None else await listing.versions(name))
@@ -139,7 +140,7 @@ class ServiceMethods:
             await self._session.unlocked("owner"),
             int(self._session.clock()),
         )
-        end, listing = unix_time(until, "until", now), await Listing.of(self._session)
+        end, listing = unix_time(until, "until", now), await ServiceListing.of(self._session)
         if listing is not None:
             found = _listed(found)
         with tempfile.TemporaryDirectory() as temporary:
@@ -197,7 +198,7 @@ class ServiceMethods:
         Raises :class:`UnavailableError` (``NO_QUORUM``) unless every custodian confirms it. The error says whether the
         revocation is decided, and by when it is in force everywhere.
         """
-        if (listing := await Listing.of(self._session)) is not None:
+        if (listing := await ServiceListing.of(self._session)) is not None:
             return await self._withdraw(listing, service)
         owner, connection, answers = await self._session.unlocked("owner"), self._session.connection("owner"), []
         for each in await self._named(service):
@@ -211,12 +212,13 @@ class ServiceMethods:
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return tuple(replace(each, state="revoked") for each, _, _ in answers)
 
-    async def _withdraw(self, listing: Listing, service: str) -> tuple[ServiceRecord, ...]:
+    async def _withdraw(self, listing: ServiceListing, service: str) -> tuple[ServiceRecord, ...]:
         name = service.removeprefix(f"{self._session.profile.principal('owner').name}/")
         found = list[ServiceRecord]()
         with revocation_report() as report:
             # A name needs no list from the coordinator, which could hide a service. An id has the form of a name too.
-            listed = bool(PRINCIPAL.fullmatch(name)) and await listing.end_services(report, name)
+            if is_name := bool(PRINCIPAL.fullmatch(name)):
+                await listing.end_services(report, name)
             with report.attempt():
                 found = await self._stored_as(service)
             # The coordinator could call a service revoked, so its word spares none.
@@ -228,7 +230,7 @@ class ServiceMethods:
                 await listing.end(report, ids, f"service {service}")
             if report.is_empty:
                 raise _no_service(service)
-        if not (found or listed):
+        if not (found or (is_name and await listing.has_list(name))):
             raise _no_service(service, " If you did make it, it is revoked all the same." * bool(ids))
         for other in {each.name for each in found} - {name}:
             await _warn_of_others(listing, other, self._session.clock())
@@ -298,7 +300,7 @@ class ServiceMethods:
 
 
 def _predecessors(
-    listing: Listing | None, name: str, stored: Sequence[ServiceRecord], listed: Sequence[ListedService]
+    listing: ServiceListing | None, name: str, stored: Sequence[ServiceRecord], listed: Sequence[ListedService]
 ) -> set[str]:
     """The ids of the versions that an update follows. Raises ``NOT_FOUND`` unless a stored one has not ended."""
     ids = {each.id for each in listed}
@@ -335,7 +337,7 @@ def _no_service(service: str, more: str = "") -> StateError:
     return StateError(Reason.NOT_FOUND, f"you have no service {service}", next_step=step)
 
 
-async def _warn_of_others(listing: Listing, name: str, now: float) -> None:
+async def _warn_of_others(listing: ServiceListing, name: str, now: float) -> None:
     """The coordinator could list only an earlier version or a decoy, so that its id is revoked in vain."""
     try:
         state = "is" if any(each.not_after > now for each in await listing.services(name)) else ""

@@ -6,10 +6,8 @@ from keyquorum_core.changes.owners import (
     ListedService,
     ServiceValue,
     ended,
-    withdrawn,
+    service_topic,
 )
-from keyquorum_core.changes.topics import Topic
-from keyquorum_core.operators.bulletin import peek_bulletin
 from tests.support.agents import describe
 from tests.support.cluster import KEY
 from tests.support.lies.scenes.common import (
@@ -36,14 +34,12 @@ def _served_twice(me: Person) -> None:
 
 
 def _listed(me: Person) -> tuple[ListedService, ...]:
-    content = me.stage.newest(Topic(ServiceValue.KIND, me.name, me.identity))
+    content = me.stage.newest(service_topic(me.identity, me.owner, me.name))
     return ServiceValue.of(content).services if content else ()
 
 
 def _has_ended(me: Person) -> bool:
-    withdrawal = me.stage.newest(withdrawn(me.identity, me.name))
-    until = peek_bulletin(withdrawal).issued_at if withdrawal else 0
-    return all(each.issued_at <= until or me.stage.newest(ended(me.identity, each.id)) for each in _listed(me))
+    return all(me.stage.newest(ended(me.identity, each.id)) for each in _listed(me))
 
 
 def _to_update(me: Person) -> None:

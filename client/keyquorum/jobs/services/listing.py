@@ -1,0 +1,174 @@
+"""An owner's services in the ledger (docs/spec/changes.md, "Grants and services")."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from keyquorum.cluster.changes import Reading
+from keyquorum.cluster.heirs import givers, rivals
+from keyquorum.cluster.report import Needs, Report
+from keyquorum.data.listing import Listing, has_ended, ledger_report, with_entry
+from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended, withdrawn
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.legacy.revocation_lists import revoked
+
+__all__ = ["ServiceListing"]
+
+
+class ServiceListing(Listing):
+    """Also lists, updates and revokes the owner's services."""
+
+    async def service(self, manifest: Manifest, service_id: str, follows: Collection[str] = ()) -> bool:
+        """List a service beside the others of its name. Returns whether it is decided.
+
+        Those in ``follows`` stay listed after their date, so that only another command can have ended them."""
+        empty, what, seen = self._services(manifest.service.name), f"service {manifest.service.name}", set[str]()
+
+        def change(value: ServiceValue, reading: Reading) -> ServiceValue:
+            if reading.statements.is_left_out(empty.cleared):
+                message = f"a continuation of the ledger has left out a revocation of {what}, which would end this one"
+                raise StateError(Reason.STATE, message, next_step=f"Run `keyquorum service revoke {empty.name}` first.")
+            seen.add(after := reading.statements.newest(empty.cleared).means)
+            # The coordinator could hold an attempt back until another command has revoked the name.
+            if len(seen) > 1:
+                raise has_ended(what)
+            # It keeps its place. Otherwise two updates could each take the other for the earlier one, and end it.
+            if service_id in value.ids:
+                return value
+            staying = {each.id for each in self._in_date(value.services)}.union(follows)
+            kept = [each for each in value.services if each.id in staying and value.after == after]
+            new = ListedService(service_id, manifest.not_after)
+            return replace(value, after=after, services=with_entry(kept, new, "services"))
+
+        with ledger_report() as report:
+            await self._update(report, empty, change, what, [empty.cleared], adds=service_id)
+        return report.decided
+
+    async def services(self, name: str) -> tuple[ListedService, ...]:
+        """The services of this name that are listed and not withdrawn, also expired ones. The newest is the last."""
+        found = list[ListedService]()
+        for identity in (*await self._inherited(), self._owner.identity.public):
+            found += await self._services_in(replace(self._services(name), identity=identity))
+        return tuple(found)
+
+    async def _services_in(self, empty: ServiceValue) -> tuple[ListedService, ...]:
+        identity, listed = empty.identity, (await self._newest(empty)).services
+        if not listed:
+            return ()
+        marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
+        return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
+
+    async def has_list(self, name: str) -> bool:
+        """Whether the ledger has listed services of this name, also ones that have ended."""
+        for identity in (self._owner.identity.public, *await self._inherited()):
+            if (await self._newest(replace(self._services(name), identity=identity))).services:
+                return True
+        return False
+
+    async def versions(self, name: str) -> tuple[ListedService, ...]:
+        """Those of :meth:`services` that an update may follow: no identity of the owner has revoked them in any way."""
+        owner, own, found = self._owner.name, self._owner.identity.public, list[ListedService]()
+        for identity in (*await self._inherited(), own):
+            holders, by_name = [own], list[Topic]()
+            # Another identity could have revoked a service before it was inherited.
+            if identity != own:
+                holders += await givers(self._changes, owner, own)
+                others = await rivals(self._changes, owner, identity, own)
+                by_name += [withdrawn(each, owner, name) for each in others]
+            for version in await self._services_in(replace(self._services(name), identity=identity)):
+                by_id = [revoked(owner, version.id), *(ended(each, version.id) for each in holders)]
+                if not await self._has_any([*by_name, *by_id]):
+                    found.append(version)
+        return tuple(found)
+
+    async def _has_any(self, marks: Sequence[Topic]) -> bool:
+        statements = (await self._changes.read(marks)).statements
+        # A continuation could leave out a revocation.
+        return any(statements.newest(each).digest or statements.is_left_out(each) for each in marks)
+
+    async def require_successor(self, name: str, new_id: str, follows: Collection[str]) -> None:
+        """Check that a listed version is decided, that it follows exactly these, and that none has ended.
+
+        Otherwise withdraw it, and raise ``REVOKED`` or ``NO_QUORUM``."""
+        try:
+            await self._require_successor(name, new_id, follows)
+        except KeyquorumError:
+            # This only tidies the list: no one has the new version's manifest.
+            with suppress(KeyquorumError), ledger_report() as report:
+                await self.end(report, [new_id], f"the new version of service {name}")
+            raise
+
+    async def _require_successor(self, name: str, new_id: str, follows: Collection[str]) -> None:
+        empty = self._services(name)
+        reading = await self._changes.read([empty.topic], contents=True)
+        if new_id not in self._value(empty, reading).ids:
+            raise has_ended(f"service {name}")
+        # A fork could have the new list without a revocation, and each further question could go to a stale quorum.
+        since = self._changes.after(reading.statements.newest(empty.topic).digest)
+        try:
+            listed = [each.id for each in await ServiceListing(self._session, since, self._owner).versions(name)]
+        except UnavailableError as error:
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"the new version of service {name} is not known to be decided, so it replaces nothing",
+                actual=error.message,
+                next_step="Repeat the command when more custodians answer. See `keyquorum cluster status`.",
+            ) from error
+        if new_id not in listed or set(listed[: listed.index(new_id)]) != set(follows):
+            raise has_ended(f"service {name}")
+
+    async def end_versions(self, name: str, ids: Collection[str], new_id: str) -> None:
+        """Withdraw ``ids``, and all versions that are inherited, in no list, or listed before the decided ``new_id``.
+
+        Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
+        what, empty = f"the end of the earlier versions of service {name}", self._services(name)
+        ending = set(ids)
+
+        def change(value: ServiceValue, reading: Reading) -> ServiceValue | None:
+            if value.after != reading.statements.newest(empty.cleared).means:
+                raise has_ended(f"service {name}")
+            kept = tuple(each for each in value.services if each.id not in ending)
+            return None if kept == value.services else replace(value, services=kept)
+
+        with Report(Needs.DECISION, "The new version is decided. Repeat the command to end the others.") as report:
+            with report.attempt():
+                ending |= await self._listed_before(empty, new_id)
+            for identity in await self._inherited_for(report):
+                with report.attempt():
+                    ending |= (await self._newest(replace(empty, identity=identity))).ids
+            # The coordinator could hide a version of release 0.2.
+            await self._withdraw_ids(report, ending, what, name)
+            with report.attempt():
+                await self._update(report, empty, change, what, [empty.cleared])
+
+    async def _listed_before(self, empty: ServiceValue, new_id: str) -> set[str]:
+        value = await self._newest(empty)
+        listed = [each.id for each in value.services]
+        # A stale quorum could have hidden a version from the caller. A list with the new one has all earlier ones.
+        if new_id not in listed:
+            message = f"the custodians that answer do not list the new version of service {empty.name}"
+            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command to end the earlier ones.")
+        return set(listed[: listed.index(new_id)])
+
+    async def end_services(self, report: Report, name: str) -> None:
+        """Withdraw all services of this name. The ledger knows which those are, so no list is read."""
+
+        async def under(identity: PublicIdentity) -> None:
+            value = Withdrawal(owner=self._owner.name, identity=identity, service=name, nonce=secrets.token_hex(16))
+            await self._withdraw(report, value, f"the revocation of service {name}")
+
+        # This comes first, because it needs nothing from the coordinator.
+        await under(own := self._owner.identity.public)
+        if inherited := await self._inherited_for(report):
+            # The coordinator could delay these until an update has followed an inherited version. So the own is last.
+            for identity in (*inherited, own):
+                await under(identity)
+
+    def _services(self, name: str) -> ServiceValue:
+        return ServiceValue(owner=self._owner.name, identity=self._owner.identity.public, name=name)
