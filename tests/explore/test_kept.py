@@ -45,7 +45,7 @@ DEFENCES = {
         "certificates", UNDONE, Kept._is_new, "epoch > peek", "epoch != peek", "make epoch 4, continue, sign"
     ),
     "only a later time ends a time": (
-        "unlisted grants", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False", "grant later, continue, sign"
+        "unlisted_grants", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False", "grant later, continue, sign"
     ),
     "a lost revocation stops a withheld list": (
         "services", UNDONE, Rights.require_service, "each.means != lists[0].means", "False", "withdraw, continue, sign"

@@ -43,7 +43,7 @@ class Needs(IntEnum):
     LEDGER = 1
     """A quorum has it as a valid change."""
     DECISION = 2
-    """No fork can undo it."""
+    """No fork can undo it: it is decided, or every custodian applies its restriction."""
     EVERYONE = 3
     """It is in force at every custodian."""
 

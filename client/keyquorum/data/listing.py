@@ -220,6 +220,9 @@ class Listing:
             return replace(value, digest=header.digest, grants=with_entry(kept, new, "grants"))
 
         with ledger_report() as report:
+            # In a fork without this change, custodians would take such a grant for one of release 0.2.
+            if not grant.listed:
+                report.require(Needs.DECISION, "Repeat the command when the missing custodians are back.")
             await self._update(report, self._data_set(header), change, f"grant {grant.id}", adds=grant.id)
         return report.decided, tuple(ending)
 
@@ -264,7 +267,7 @@ class Listing:
         return report.decided
 
     async def end_delegation(self, name: str) -> bool:
-        """Returns whether there was one. Raises ``NO_QUORUM`` unless its end is decided."""
+        """Returns whether there was one. Raises ``NO_QUORUM`` unless its end is decided or in force."""
         was_listed = False
 
         def change(value: Delegations, _: Reading) -> Delegations | None:

@@ -110,7 +110,7 @@ def kept(owner: PublicIdentity, key_id: str, epoch: int, file_id: str) -> Topic:
 
 
 def releasing(key_id: str, epoch: int, file_id: str) -> Topic:
-    """The mark whose change is the last notice that began to release an epoch of small ciphertexts."""
+    """The mark of the last notice that began to release an epoch of small ciphertexts. It means its signer."""
     return Topic("releasing", f"{key_id}/{epoch}/{file_id}")
 
 
@@ -361,7 +361,7 @@ class Notice(OwnerValue):
             if (before := state.newest(mark)) is not None:
                 marks |= waiting.cancel(before.digest, state)
             if notice.waits:
-                marks[mark] = ""
+                marks[mark] = self.identity.fingerprint
         if notice.waits:
             # A thief of the owner's key could have the epoch erased before anyone notices.
             return marks | waiting.begin(digest, self.identity.fingerprint)

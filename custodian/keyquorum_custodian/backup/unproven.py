@@ -24,7 +24,8 @@ RETURN: Final = "return"
 
 def approved_without(keystore: Keystore, mark: Mark) -> frozenset[str] | None:
     """The custodians whose testimony the operator agreed to do without; None if the operator has not approved this."""
-    row = keystore.approval(_subject(mark, mark.without)[:32])
+    subject = _subject(mark, mark.without)
+    row = keystore.approval_of(subject[:32], subject)
     return frozenset(mark.without) if row is not None and row.decision == APPROVED else None
 
 
@@ -37,7 +38,7 @@ def ask_without(keystore: Keystore, approvals: Approvals, mark: Mark, error: Unp
     names = tuple(sorted(error.missing))
     subject = _subject(mark, names)
     request_id = subject[:32]
-    row = keystore.approval(request_id)
+    row = keystore.approval_of(request_id, subject)
     if row is None or names != mark.without:
         mark = dataclasses.replace(mark, without=names)
         with keystore.transaction():

@@ -15,6 +15,7 @@ from typing import Protocol, TypeVar
 from keyquorum_core.ceremony.make import EpochCertificate, Seed, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import MOVES, State, Step
+from keyquorum_core.changes.cancellations import COMPLETED, ceremony_topic
 from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
 from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign_to_get_back
 from keyquorum_core.encoding.transcript import transcript
@@ -172,6 +173,10 @@ class CeremonySeat:
         # It could be in a fork of the ledger that the others never see.
         if index >= self.changes.decided_size:
             raise _undecided(certificate, "not decided yet")
+
+    def is_completed(self, ceremony_id: str) -> bool:
+        """Whether the ledger has the outcome of a ceremony with this id."""
+        return any(each.means == COMPLETED for each in self.changes.restricting(ceremony_topic(ceremony_id)))
 
     def require_not_erased(self, key_id: str, epoch: int) -> None:
         """Raise ``KEY_STATE`` if the ledger has the epoch's erasure."""

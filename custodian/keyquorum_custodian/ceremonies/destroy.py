@@ -215,7 +215,7 @@ class Destroying:
         store, now = self._seat.keystore, self._seat.now()
         epoch = store.epoch(key_id, number)
         with store.transaction():
-            erased = store.drop_secrets(epoch.ceremony_id) if epoch is not None else 0
+            erased = store.drop_epochs_seeds(epoch) if epoch is not None else 0
             for other in store.ceremonies_of(key_id, number):
                 erased += store.drop_secrets(other.ceremony_id)
             store.end_epoch(key_id, number, now)

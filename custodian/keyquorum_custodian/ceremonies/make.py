@@ -360,7 +360,10 @@ class Making:
             store.move_ceremony(row.ceremony_id, State.ACTIVE, now)
             store.insert_epoch(epoch, now)
             store.retire_epochs(row.key_id, newest, now)
-            store.drop_abandoned(row.key_id, now - found.plan.policy.retain_seconds)
+            # The coordinator could delay a decision, so that the seeds of another valid epoch look abandoned.
+            for each in store.abandoned(row.key_id, row.epoch, now - found.plan.policy.retain_seconds):
+                if not seat.is_completed(each):
+                    store.drop_secrets(each)
         seat.epochs.add(held, now)
         seat.epochs.retire_before(row.key_id, newest, now)
 

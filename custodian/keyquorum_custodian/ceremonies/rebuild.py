@@ -309,9 +309,13 @@ class Rebuilding:
         # The epoch could have been destroyed while the gifts were opened.
         seat.require_not_erased(plan.key_id, plan.epoch)
         newest = max(plan.epoch, seat.newest_number(plan.key_id))
+        unfinished, namesake = [*store.ceremonies_of(plan.key_id, plan.epoch)], store.ceremony(plan.ceremony_id)
+        # The coordinator could have begun another ceremony with the epoch's id, so that its seeds are in the way.
+        if namesake is not None and namesake not in unfinished:
+            unfinished.append(namesake)
         with store.transaction():
             # Remove seeds that an unfinished ceremony for this epoch left. Only the certified ones count.
-            for other in store.ceremonies_of(plan.key_id, plan.epoch):
+            for other in unfinished:
                 store.drop_secrets(other.ceremony_id)
                 if other.kind in MAKING and other.state not in (State.ACTIVE, State.CANCELLED):
                     store.move_ceremony(other.ceremony_id, State.CANCELLED, now, f"rebuilt by {row.ceremony_id}")

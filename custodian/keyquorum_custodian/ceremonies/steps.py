@@ -138,6 +138,9 @@ class Steps:
             self._learn_rosters(rosters)
         await self._check(plan, ordered.signers, certificate, known=row is not None)
         fresh = row is None
+        # Seeds are stored under this id. A custodian that was absent, restored or replaced has no row with it.
+        if fresh and self._is_used(plan):
+            raise RefusedError(Reason.CEREMONY, "another ceremony has had this id", actual=plan.ceremony_id)
         self._require_approval(plan, _row(ordered, State.PENDING), fresh=fresh)
         self._require_current(plan)
         row = _row(ordered, State.PROPOSED)
@@ -148,6 +151,11 @@ class Steps:
         else:
             answer = self._destroying.propose(row, plan, fresh=fresh)
         return Proposed(plan.ceremony_id, answer)
+
+    def _is_used(self, plan: CeremonyPlan) -> bool:
+        # A restored custodian can still be asked for the receipt of a complete erasure.
+        is_completed = plan.kind is not Kind.DESTROY and self._seat.is_completed(plan.ceremony_id)
+        return is_completed or self._keystore.has_made_epoch(plan.ceremony_id)
 
     async def _proposed_before(self, row: CeremonyRow, stored: bytes, unsigned: bool) -> Proposed:
         plan = self._seat.in_force(row)
@@ -332,7 +340,7 @@ class Steps:
         check_move(row, State.CANCELLED)
         with self._keystore.transaction():
             self._keystore.move_ceremony(row.ceremony_id, State.CANCELLED, self._seat.now(), cause[:500])
-            self._approvals.withdraw(row.ceremony_id)
+            self._approvals.withdraw(row.ceremony_id, hashlib.sha256(row.plan).hexdigest())
             if row.state is not State.CONFIRMED:
                 self._keystore.drop_secrets(row.ceremony_id)
         self.scrub()

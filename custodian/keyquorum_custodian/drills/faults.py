@@ -214,7 +214,7 @@ class CanaryFaults:
         row = self._row(held)
         count = len(held.indices)
         with self._keystore.transaction():
-            self._keystore.drop_secrets(row.ceremony_id)
+            self._keystore.drop_epochs_seeds(row)
             self._keystore.forget_epoch(row.key_id, row.epoch)
         self._epochs.remove(held.key_id, held.epoch)
         self._keystore.scrub()
@@ -236,7 +236,7 @@ class CanaryFaults:
         recipient = self._recipient.public
         write_epoch(backup, self._keystore, self._config, recipient, int(self._clock()), (row.key_id, row.epoch))
         with self._keystore.transaction():
-            self._keystore.drop_secrets(row.ceremony_id)
+            self._keystore.drop_epochs_seeds(row)
             if self._keystore.seeds(row):
                 raise StateError(Reason.STATE, "the seeds were not erased", expected="none", actual="some")
             restored = self._restored(backup)

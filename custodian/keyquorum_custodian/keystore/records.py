@@ -365,6 +365,9 @@ class SeedRecords(Vault):
 
     def replace_parts_by_seeds(self, row: CeremonyRow, seeds: Mapping[int, bytes]) -> None:
         """Store the seeds of a ceremony, and delete the parts and the ceremony key that they were made from."""
+        # A repair of another key could have brought an epoch with this id, while these seeds were computed.
+        if self.has_made_epoch(row.ceremony_id):
+            raise StateError(Reason.STATE, f"ceremony {row.ceremony_id} has made an epoch already")
         self.drop_ceremony_key(row.ceremony_id)
         self._db.execute("DELETE FROM parts WHERE ceremony_id = ?", (row.ceremony_id,))
         self.insert_seeds(row.ceremony_id, row.key_id, row.epoch, seeds)
@@ -376,11 +379,26 @@ class SeedRecords(Vault):
             seeds = {index: kept.put(ceremony_id, key_id, epoch, index, seed) for index, seed in seeds.items()}
         self._put_indexed("seeds", ceremony_id, key_id, epoch, seeds)
 
+    def has_made_epoch(self, ceremony_id: str) -> bool:
+        """Whether an epoch has this ceremony's id. After a repair or restore, the ceremony itself has no row here."""
+        return bool(self._rows("SELECT 1 FROM epochs WHERE ceremony_id = ?", ceremony_id))
+
     def drop_secrets(self, ceremony_id: str) -> int:
-        """Erase a ceremony's key, parts and seeds. Returns the number of seeds. :meth:`scrub` must follow the
-        transaction to overwrite them on the disk."""
+        """Erase a ceremony's key and parts, and its seeds unless they are an epoch's. Returns the number of seeds.
+        :meth:`scrub` must follow the transaction to overwrite them on the disk."""
         self._db.execute("DELETE FROM parts WHERE ceremony_id = ?", (ceremony_id,))
         self.drop_ceremony_key(ceremony_id)
+        # The coordinator chooses ids. It could give that of an epoch to another ceremony, and then end that one.
+        if self.has_made_epoch(ceremony_id):  # check
+            return 0
+        return self._drop_seeds(ceremony_id)
+
+    def drop_epochs_seeds(self, epoch: EpochRow) -> int:
+        """As :meth:`drop_secrets`. Only an erasure and a drill may call this."""
+        return self._drop_seeds(epoch.ceremony_id)
+
+    def _drop_seeds(self, ceremony_id: str) -> int:
+        self.needs_scrub = True
         if self.token_seeds is not None:
             for row in self._seed_owners():
                 for value in self._indexed("seeds", *row).values() if row[0] == ceremony_id else ():
@@ -468,18 +486,16 @@ class SeedRecords(Vault):
         )
         return number(rows[0][0]) if rows else None
 
-    def drop_abandoned(self, key_id: str, before: int) -> None:
-        """Erase the seeds of ceremonies that this custodian confirmed, but whose epoch never became active here. Only
-        ceremonies without a change since ``before`` (unix seconds) are affected."""
+    def abandoned(self, key_id: str, below: int, before: int) -> list[str]:
+        """The ceremonies that this custodian confirmed, but whose epoch never became active here. They are for a number
+        ``below`` this one, and have not changed since ``before`` (unix seconds)."""
         rows = self._rows(
-            "SELECT ceremony_id FROM ceremonies WHERE key_id = ? AND updated_at < ?"
+            "SELECT ceremony_id FROM ceremonies WHERE key_id = ? AND epoch < ? AND updated_at < ?"
             " AND (state = 'confirmed' OR state = 'cancelled' AND cancelled_from = 'confirmed')"
             " AND ceremony_id NOT IN (SELECT ceremony_id FROM epochs)",
-            key_id,
-            before,
+            *(key_id, below, before),
         )
-        for (ceremony_id,) in rows:
-            self.drop_secrets(str(ceremony_id))
+        return [str(ceremony_id) for (ceremony_id,) in rows]
 
     def end_epoch(self, key_id: str, epoch: int, now: int) -> None:
         """Mark an epoch as destroyed, and forget what owners registered under it. Its certificate is kept."""
@@ -495,9 +511,9 @@ class SeedRecords(Vault):
     # -- approvals -------------------------------------------------------------------------------------------------
 
     def ask_approval(self, row: ApprovalRow) -> None:
-        """Store a request for the operator to decide."""
+        """Store a request for the operator to decide, in place of any other with its id."""
         self._db.execute(
-            "INSERT INTO approvals (request_id, kind, subject, asked_by, difference, requested_at)"
+            "INSERT OR REPLACE INTO approvals (request_id, kind, subject, asked_by, difference, requested_at)"
             " VALUES (?, ?, ?, ?, ?, ?)",
             (row.request_id, row.kind, row.subject, row.asked_by, json.dumps(row.difference), row.requested_at),
         )
@@ -513,6 +529,14 @@ class SeedRecords(Vault):
 
     def approval(self, request_id: str) -> ApprovalRow | None:
         return next(iter(self._approvals(request_id)), None)
+
+    def approval_of(self, request_id: str, subject: str) -> ApprovalRow | None:
+        """The request with this id, if it is about this subject."""
+        row = self.approval(request_id)
+        # The coordinator chooses a ceremony's id. It could take that of another request, to approve or reject that one.
+        if row is not None and row.subject != subject:  # check
+            return None
+        return row
 
     def _approvals(self, request_id: str) -> tuple[ApprovalRow, ...]:
         rows = self._rows(

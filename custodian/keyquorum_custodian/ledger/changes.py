@@ -10,12 +10,14 @@ import hashlib
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import cached_property, lru_cache, partial
 from typing import Final
 
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.decided import Decided
-from keyquorum_core.changes.rules import NO_HISTORY, judge, next_history
+from keyquorum_core.changes.owners import CipherValue, DataSetValue
+from keyquorum_core.changes.rules import NO_HISTORY, judge, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER, Topic
@@ -265,7 +267,7 @@ class Changes:
 
     def _state_of(self, tag: str, size: int) -> TopicState:
         newest = self.at(tag, MAX_INTEGER)
-        kept = next(iter(self.kept(tag, MAX_INTEGER)), None)
+        kept = _strictest(tag, self.kept(tag, MAX_INTEGER))
         return TopicState(tag, *_stated(newest), *_stated(self.at(tag, size)), *_stated(kept))
 
     @property
@@ -375,6 +377,16 @@ def _nothing_kept(_tag: str, _size: int) -> list[InForce]:
 @lru_cache(maxsize=8)  # each listener asks about a new change, when it is read and when it is decided
 def _kind_of(leaf: bytes) -> str:
     return Change.parse(leaf).kind
+
+
+def _strictest(tag: str, kept: list[InForce]) -> InForce | None:
+    """A statement has room for one kept change of a topic. It must allow no more than each of them."""
+    if len({each.means for each in kept}) > 1 and (topic := name_of(kept[0].content).topic).tag == tag:
+        if topic.kind == DataSetValue.KIND:
+            return replace(kept[0], means="")
+        if topic.kind == CipherValue.KIND:
+            return max(kept, key=lambda each: int(each.means))
+    return next(iter(kept), None)
 
 
 def _stated(found: InForce | None) -> tuple[str, str]:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from keyquorum_core.changes import delegations
-from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, in_ledger
+from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, in_ledger, no_delegation
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader
@@ -48,7 +48,11 @@ class Delegates:
         Raises ``DELEGATION``, ``EXPIRED``, ``LEDGER_UNWITNESSED``, ``UNKNOWN_OWNER``, ``REVOKED`` and ``TOKEN``.
         """
         found = in_ledger(self._changes, signed.owner, signed.owner_identity, delegate.name)
-        decided = self._changes.decided(delegations_topic(signed.owner, signed.owner_identity))
+        topic = delegations_topic(signed.owner, signed.owner_identity)
+        # Continuations could lose several lists, of which only a later one has the removal.
+        if any(Delegations.of(each.content).find(delegate.name) != found for each in self._changes.restricting(topic)):
+            raise no_delegation(signed.owner, delegate.name)
+        decided = self._changes.decided(topic)
         # Keys that left in a fork of the ledger would not come back when the fork ends.
         if decided is None or Delegations.of(decided.content).find(delegate.name) != found:
             raise RefusedError(

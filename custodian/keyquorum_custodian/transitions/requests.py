@@ -28,7 +28,7 @@ class Requests:
         if request_id != self.open:
             self.withdraw()
         self.open = request_id
-        row = self._keystore.approval(request_id)
+        row = self._keystore.approval_of(request_id, subject)
         if row is None:
             with self._keystore.transaction():
                 self._approvals.ask(request_id, self._kind, subject, "the ledger", lines)

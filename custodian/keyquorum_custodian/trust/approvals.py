@@ -125,8 +125,8 @@ class Approvals:
         """Delete a pending request, so that it can be asked again later. Call this inside a transaction."""
         self._keystore.change("DELETE FROM approvals WHERE request_id = ? AND decision = ''", request_id)
 
-    def withdraw(self, request_id: str) -> None:
+    def withdraw(self, request_id: str, subject: str) -> None:
         """Reject a pending request that can never be needed again. Call this inside a transaction."""
-        row = self._keystore.approval(request_id)
+        row = self._keystore.approval_of(request_id, subject)
         if row is not None and not row.decision:
             self._keystore.decide_approval(request_id, REJECTED, int(self._clock()))

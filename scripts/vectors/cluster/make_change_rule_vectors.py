@@ -115,7 +115,11 @@ def small_ciphertexts() -> list[Row]:
     epoch, kept = Topic("epoch", "demo/1"), owners.kept(ALICE, "demo", 1, SLOTS)
     release = notice("deregister", 6)
     digest = name_of(release).digest
-    waits = {epoch: "", owners.releasing("demo", 1, SLOTS): "", waiting.topic(digest): f"waiting {ALICE.fingerprint}"}
+    waits = {
+        epoch: "",
+        owners.releasing("demo", 1, SLOTS): ALICE.fingerprint,
+        waiting.topic(digest): f"waiting {ALICE.fingerprint}",
+    }
     return [
         ("small ciphertexts", notice("register", 5), "ok", {epoch: "", kept: "5/register"}),
         ("a notice from the future", notice("register", 1000 * (NOW + 400)), "NOT_YET_VALID", {}),
@@ -165,7 +169,7 @@ def recoveries() -> list[Row]:
     said = DataNotice("demo", "demo", 2, "lab", 1, "deregister", (SLOTS,))
     release = owned(owners.Notice(owner="lab", identity=identity("carol").public, notice=said), "carol")
     waits, first, last = waiting.topic(name_of(release).digest), waited(release, "ch-1"), waited(release, "is-1")
-    begun = {Topic("epoch", "demo/2"): "", owners.releasing("demo", 2, SLOTS): "", waits: f"waiting {carol}"}
+    begun = {Topic("epoch", "demo/2"): "", owners.releasing("demo", 2, SLOTS): carol, waits: f"waiting {carol}"}
     return [
         ("a release before its signer retires", release, "ok", begun),
         *_recovery("a first chain", "carol", "erin", {start: carol}),

@@ -202,7 +202,7 @@ def test_a_seed_that_is_not_the_certified_one_or_is_missing_is_found_at_the_star
     kept = store.token_seeds
     assert kept is not None
     with store.transaction():
-        store.drop_secrets(epoch.ceremony_id)
+        store.drop_epochs_seeds(epoch)
         store.insert_seeds(
             epoch.ceremony_id, "key-1", 1, {index: bytes(32) for index in committee.open(ME).epochs.all()[0].indices}
         )

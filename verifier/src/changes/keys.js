@@ -174,7 +174,7 @@ function slotMarks(state, { notice, delegate, signer }, owner, digest) {
   const marks = earlier.map((each) => mark("waiting", each, null, "cancelled"));
   if (!releases) return [...marks, ...keptMarks(state, { notice, owner, delegate })];
   const waiting = mark("waiting", digest, null, `waiting ${owner.fingerprint}`, { notice, owner });
-  return [...marks, ...names.map((name) => mark("releasing", name)), waiting];
+  return [...marks, ...names.map((name) => mark("releasing", name, null, owner.fingerprint)), waiting];
 }
 
 /** The marks that a notice sets when it takes effect. */

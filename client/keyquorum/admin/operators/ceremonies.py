@@ -475,8 +475,8 @@ class Ceremonies:
                 f"more operators must sign to {what}",
                 expected=f"{roster.operator_threshold} operators of the roster",
                 actual=", ".join(signers),
-                next_step="Write the order to a file with --out FILE. The others sign it with `keyquorum operator"
-                " cosign`, each on their own machine. Then run `keyquorum key send FILE`. Or use --inbox.",
+                next_step="Write the order to a file with --out FILE. The others sign it with `keyquorum sign"
+                " FILE`, each on their own machine. Then run `keyquorum key send FILE`. Or use --inbox.",
             )
 
     async def make(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> KeyRecord:

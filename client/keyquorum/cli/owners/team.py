@@ -74,7 +74,8 @@ def add(
         return
     _show(made)
     if not made.issuer:
-        output.note(f"Now {made.name} can act for {made.owner}, with KEYQUORUM_FOR={made.owner}.")
+        when = "Now" if made.state == "active" else "Once the ledger has decided this,"
+        output.note(f"{when} {made.name} can act for {made.owner}, with KEYQUORUM_FOR={made.owner}.")
         return
     output.note(f"`keyquorum team profile {made.name}` writes the profile for these workloads.")
     if opening := sorted({"results", "use-data", "decrypt"}.intersection(made.actions)):

@@ -97,9 +97,9 @@ class Epochs:
     async def _releases(self, epochs: Sequence[int]) -> dict[int, int]:
         """The epochs whose release waits, each with the time at which a quorum's count ends, or 0."""
         marks = await self._stated([releasing(self._scope.key_id, each, self._file) for each in epochs])
-        ends = {
-            epoch: await self._end_of(each.digest) for epoch, each in zip(epochs, marks, strict=True) if each.digest
-        }
+        # Anyone can sign a notice with this file's id, but it releases only what its own signer has registered.
+        own = {epoch: each for epoch, each in zip(epochs, marks, strict=True) if each.means == self._owner.fingerprint}
+        ends = {epoch: await self._end_of(each.digest) for epoch, each in own.items()}
         return {epoch: end for epoch, end in ends.items() if end is not None}
 
     async def _end_of(self, digest: str) -> int | None:

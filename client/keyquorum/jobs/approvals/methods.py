@@ -99,6 +99,10 @@ class ApprovalMethods:
         check(SHA256_HEX, digest, "digest of the request")
         if refuse is not None and not 0 < len(refuse.strip()) <= len(refuse) <= 200:
             raise wrong("refuse", "a reason of 1 to 200 characters", refuse)
+        # Custodians count only a person's own decisions. The coordinator could enter this one, and it would do nothing.
+        if actor := self._session.profile.principal("owner").actor:
+            message, step = f"{actor} cannot approve or refuse for another owner", "Unset KEYQUORUM_FOR or acts_for."
+            raise RefusedError(Reason.DELEGATION, message, next_step=step)
         opened = next((each for each in await self._requests() if each.digest == digest), None)
         me, changes = await self._session.unlocked("owner"), self._changes()
         name = self._session.profile.principal("owner").name
@@ -134,6 +138,10 @@ class ApprovalMethods:
                 digest, "a request that is not shown", (), "refused", "", 0, (), (), {name: value.refusal}
             )
         people = await self._fingerprints(opened.request.to)
+        # It could also enter the decision of an earlier key file.
+        if people.get(name, me.identity.public.fingerprint) != me.identity.public.fingerprint:
+            message = f"your decision does not count: the custodians know another identity as {name}"
+            raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=f"Use the present key file of {name}.")
         decisions = (await self._decisions([opened], people))[digest]
         return opened.record(name, decisions | ({name: REFUSED + refuse} if refuse else {}))
 
