@@ -13,6 +13,7 @@ from keyquorum.cluster.changes import Changes, Reading
 from keyquorum.cluster.heirs import earlier_identities, givers, is_own, leads_to, rivals, steps_from
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
+from keyquorum_core.changes.agreement import Stated
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.owners import (
@@ -349,11 +350,11 @@ class Listing:
         ``adds`` is the id that it lists. Raises ``REVOKED`` if that has ended."""
         ends: list[Topic] = [ended(empty.identity, adds)] if adds else []
         async with self._session.connection("owner").changing:
-            topic, last = empty.topic, None
+            topic, last = empty.topic, list[Stated]()
             for attempt in range(_ATTEMPTS):
                 reading = await self._changes.read([topic, *marks, *ends], contents=True)
                 newest = reading.statements.newest(topic).digest
-                if (found := [newest, *map(reading.statements.newest, marks)]) == last:
+                if (found := [reading.statements.newest(each) for each in (topic, *marks)]) == last:
                     return
                 # Custodians would refuse the entry, and it would still displace the one that has replaced it.
                 if any(reading.statements.newest(each).digest for each in ends):
@@ -412,7 +413,7 @@ class Listing:
         return await asyncio.to_thread(value.signed, self._owner.identity, roster, now, replaces, last_moment)
 
 
-def _for_other_name(before: _Value, empty: _Value) -> _Value:
+def _for_other_name(before: OwnerValue, empty: _Value) -> _Value:
     """An heir has one topic for each name of a data set, whichever owner's name it acts under."""
     if not isinstance(before, DataSetValue) or before.digest:
         message = f"you already use the name {before.topic.name} as {before.owner}"

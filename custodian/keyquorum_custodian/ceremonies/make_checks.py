@@ -14,7 +14,7 @@ from keyquorum_core.ceremony.plan import MAX_SKIPPED, CeremonyPlan, OrderedBy, c
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.crypto.hpke import suite_available
-from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.encoding.names import MAX_EPOCHS, MAX_INTEGER
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.context import CeremonySeat
@@ -25,7 +25,7 @@ __all__ = ["check_making", "stale"]
 
 async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     """Check a plan that the operators ``signers`` ordered. Raises ``CEREMONY``, ``UNSUPPORTED``, ``EXISTS``,
-    ``KEY_STATE``, ``STATE``, ``CANARY``, ``QUORUM_RULE`` or ``SIGNATURE_MISSING``."""
+    ``KEY_STATE``, ``STATE``, ``CANARY``, ``QUOTA``, ``QUORUM_RULE`` or ``SIGNATURE_MISSING``."""
     check_plan(plan, cluster=seat.roster.cluster, roster_digest=seat.roster_digest, quorum=seat.quorum)
     if not suite_available(plan.suite):
         raise UnavailableError(
@@ -52,8 +52,21 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
         _check_follows(seat, plan, before, newest, signers)
     elif plan.kind is Kind.ROTATE:
         raise stale(seat, plan)
-    elif plan.is_first:
-        _check_skipped(seat, plan)
+    elif plan.is_first or len(signers) < seat.roster.operator_threshold:
+        _check_skipped(seat, plan, signers)
+    _check_room(seat, plan, signers)
+
+
+def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+    most = MAX_EPOCHS // 2 if plan.policy.canary else MAX_EPOCHS * 9 // 10
+    # The coordinator may rotate a canary at will, and one operator any key. No backup could then hold all epochs.
+    if len(signers) < seat.roster.operator_threshold and seat.keystore.epoch_count() >= most:
+        raise RefusedError(
+            Reason.QUOTA,
+            "this custodian has so many epochs that only the operators' threshold can order this one",
+            expected=f"fewer than {most} epochs, destroyed ones included",
+            next_step=f"Have more operators sign the plan. A backup holds at most {MAX_EPOCHS} epochs.",
+        )
 
 
 def _check_number(seat: CeremonySeat, plan: CeremonyPlan, newest: EpochRow | None) -> None:
@@ -92,9 +105,20 @@ def _check_number(seat: CeremonySeat, plan: CeremonyPlan, newest: EpochRow | Non
         )
 
 
-def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan) -> None:
+def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+    own = seat.keystore.newest_epoch(plan.key_id)
     # A new custodian knows the key's numbers only from the ledger.
-    seen = max(seat.keystore.seen_epoch(plan.key_id), seat.newest_number(plan.key_id))
+    real = max(0 if own is None else own.epoch, seat.newest_number(plan.key_id))
+    # Each plan raises the limit below, also one that makes no epoch. A coordinator could send any number of those.
+    if plan.epoch > real + MAX_SKIPPED and len(signers) < seat.roster.operator_threshold:
+        raise RefusedError(
+            Reason.CEREMONY,
+            "the ceremony plan skips too many epoch numbers, unless the operators' threshold signs it",
+            expected=f"{real + 1}…{real + MAX_SKIPPED}",
+            actual=plan.epoch,
+            next_step=f"Write the order with `keyquorum key rotate --epoch {plan.epoch} --out FILE`, for them to sign.",
+        )
+    seen = max(seat.keystore.seen_epoch(plan.key_id), real)
     # One plan could use up all epoch numbers, so that the key can never be rotated again.
     if plan.epoch > seen + MAX_SKIPPED:
         raise RefusedError(
@@ -124,7 +148,7 @@ def _check_follows(
             actual=plan.certificate,
         )
     if newest is None or plan.epoch != newest.epoch + 1:
-        _check_skipped(seat, plan)
+        _check_skipped(seat, plan, signers)
     # The coordinator may use canary keys, and may order faults on them.
     if before.plan.policy.canary != plan.policy.canary:
         raise RefusedError(

@@ -213,10 +213,10 @@ class CanaryFaults:
         """Erase the epoch's seeds and its certificate, as if the disk had lost them. Returns the number of seeds."""
         row = self._row(held)
         count = len(held.indices)
+        self._epochs.remove(held.key_id, held.epoch)  # first, because this fails while a release uses the epoch
         with self._keystore.transaction():
             self._keystore.drop_epochs_seeds(row)
             self._keystore.forget_epoch(row.key_id, row.epoch)
-        self._epochs.remove(held.key_id, held.epoch)
         self._keystore.scrub()
         return count
 

@@ -446,6 +446,10 @@ class SeedRecords(Vault):
             return self._epochs("WHERE key_id = ? ORDER BY epoch", key_id)
         return self._epochs("ORDER BY key_id, epoch")
 
+    def epoch_count(self) -> int:
+        """Of all keys. Destroyed epochs are included."""
+        return number(self._rows("SELECT count(*) FROM epochs")[0][0])
+
     def newest_epoch(self, key_id: str) -> EpochRow | None:
         """The key's epoch with the highest number, even if it is destroyed."""
         return next(iter(self._epochs("WHERE key_id = ? ORDER BY epoch DESC LIMIT 1", key_id)), None)

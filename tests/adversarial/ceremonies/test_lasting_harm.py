@@ -1,0 +1,105 @@
+"""The coordinator and one operator leave nothing behind that stops rotations, repairs or backups (G5, G7)."""
+
+import pytest
+
+from keyquorum_core.ceremony import make as m
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, parts_header, seal_parts
+from keyquorum_core.ceremony.plan import PLAN_TYPE, OrderedBy
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.signing import sign_many
+from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.errors import Reason
+from keyquorum_custodian.ceremonies import make_checks
+from keyquorum_custodian.ceremonies.make import Shared
+from tests.adversarial.ceremonies.test_unsigned_rotations import Unsigned, bare, commitments_in, key_in
+from tests.support.ceremonies import Make, Rebuild, refused
+from tests.support.custodian import save_keys
+from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.scenes.promises import open_committee
+from tests.support.scenes.transitions import enter_offers, next_roster
+
+POLICY = {"ordered_by": OrderedBy.POLICY}
+
+
+def cluster(folder, size):
+    """The ledger decides, and two of two operators must sign."""
+    with open_committee(folder, size) as (c, _):
+        c.further_operators.append(save_keys(folder, "per", "operator"))
+        let_ledger_decide(c)
+        next_roster(c, operator_threshold=2)
+        for _ in range(2):
+            show(c)
+            enter_offers(c, *c.ids)
+        show(c)
+        finish(Make(c, c.plan("real")))
+        finish(Make(c, c.plan("canary", policy=KeyPolicy(canary=True))))
+        yield c
+
+
+@pytest.fixture
+def c(tmp_path):
+    yield from cluster(tmp_path, 3)
+
+
+@pytest.fixture
+def five(tmp_path):
+    yield from cluster(tmp_path, 5)
+
+
+def finish(make):
+    enter(make.committee, make.confirm().certificate)
+    return make
+
+
+def by_one(make):
+    make.envelope = sign_many([make.committee.operator.identity], PLAN_TYPE, make.plan.to_payload())
+    return make
+
+
+def test_one_operator_uses_up_no_numbers_of_a_key_that_is_still_to_come(c):
+    refused(Reason.CEREMONY, by_one(Make(c, c.plan("next", MAX_INTEGER, certificate="ab" * 32))).propose)
+
+
+def test_cancelled_plans_raise_the_limit_only_for_the_operators_threshold(c):
+    by_one(Make.rotate(c, "real", epoch=1001)).confirm().cancel()
+    refused(Reason.CEREMONY, by_one(Make.rotate(c, "real", epoch=1002)).propose)
+    finish(Make.rotate(c, "real", epoch=1002))
+    assert c.nodes["ch-1"].keystore.newest_epoch("real").epoch == 1002
+
+
+def test_the_last_room_in_backups_is_for_the_operators_threshold(c, monkeypatch):
+    monkeypatch.setattr(make_checks, "MAX_EPOCHS", 6)
+    finish(Make.rotate(c, "canary", **POLICY))
+    refused(Reason.QUOTA, Make.rotate(c, "canary", **POLICY).propose)
+    for _ in range(2):
+        finish(by_one(Make.rotate(c, "real")))
+    refused(Reason.QUOTA, by_one(Make.rotate(c, "real")).propose)
+    finish(Make.rotate(c, "real"))
+    assert c.nodes["ch-1"].keystore.epoch_count() == 6
+
+
+def test_seeds_under_a_taken_id_block_no_repair(five):
+    """is-1 is left out of a real rotation. The coordinator invents the others in a canary rotation with that id."""
+
+    c, others = five, [name for name in five.ids if name != "is-1"]
+    real = Make.rotate(c, "real", present=others)
+    decoy = Unsigned.rotate(c, "canary", ceremony_id=real.id, **POLICY)
+    decoy.propose_one("is-1")
+    for name in others:
+        decoy.keys[name] = bare(CEREMONY_KEY_TYPE, CeremonyKey(decoy.plan.digest, name, RecipientKey.generate().public))
+    decoy.share_one("is-1")
+    keys = {name: key_in(each) for name, each in decoy.keys.items()}
+    for name in others:
+        sealed = seal_parts(decoy.plan, name, m.new_parts(c.quorum, name, bytes), keys)
+        decoy.shared[name] = Shared(bare(m.PARTS_TYPE, parts_header(decoy.plan, name, keys, sealed)), sealed)
+    decoy.deliver_one("is-1")
+    own = commitments_in(decoy.commitments["is-1"])
+    for name in others:
+        said = {i: own.commitments.get(i, bytes([i]) * 32) for i in c.quorum.indices_of(name)}
+        decoy.commitments[name] = bare(m.COMMITMENTS_TYPE, m.Commitments(decoy.plan.digest, name, said, own.headers))
+    decoy.confirm_one("is-1")
+    finish(real)
+    Rebuild(c, "real", 2, "is-1").restore()
+    c.close()
+    assert c.open("is-1").keystore.epoch("real", 2).state == "active"
