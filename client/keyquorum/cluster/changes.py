@@ -34,6 +34,8 @@ __all__ = ["Changes", "Reading"]
 
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
+_OF_PRESENT_OWNERS: Final = "withdrawal", "approval", "cipher", "delegations"
+"""With an earlier key file, these changes would be valid, and leave all of the present identity as it is."""
 _LOG = logging.getLogger("keyquorum")
 
 
@@ -178,9 +180,10 @@ class Changes:
 
         change, stopped = await asyncio.to_thread(peek_bulletin, content), list[str]()
         kept = self._file.with_name("unconfirmed") / f"{change.kind}-{hashlib.sha256(content).hexdigest()[:16]}.json"
+        owner = str(change.body["owner"]) if change.kind in _OF_PRESENT_OWNERS else ""
         # If some custodians lack a restriction, it matters whether it is decided.
         for waits in (False, True) if restricts else (True,):
-            question = self._question(topics, [change.digest])
+            question = replace(self._question(topics, [change.digest]), owner=owner)
             request = pb.EnterChangeRequest(content=content, question=question_message(question), restricts=not waits)
             try:
                 answer = await self._connection.unary(self._stub.Enter, request, timeout=60)
@@ -196,6 +199,8 @@ class Changes:
                 break
         else:
             _keep(kept, content)
+        if owner:
+            _require_present(reading.statements, change.kind, content)
         return change.digest, found, replace(reading, stopped_jobs=stopped)
 
     def early_question(self) -> Question:
@@ -255,6 +260,20 @@ class Changes:
         except (OSError, ValueError):
             return ""
         return found if SHA256_HEX.fullmatch(found) else ""
+
+
+def _require_present(statements: Statements, kind: str, content: bytes) -> None:
+    from keyquorum_core.changes.owners import KINDS
+
+    value = KINDS[kind].of(content)
+    own = (value.signer or value.identity).fingerprint
+    is_disputed = any(each.owner_fingerprint not in ("", own) for each in statements.valid.values())
+    if is_disputed and not statements.reached(lambda each: each.owner_fingerprint == own):
+        raise RefusedError(
+            Reason.UNKNOWN_OWNER,
+            f"custodians know another identity as {value.owner}, so this change does not count for that one",
+            next_step=f"Repeat the command with the present key file of {value.owner}.",
+        )
 
 
 def _count_only_after(statements: Statements, digest: str) -> None:

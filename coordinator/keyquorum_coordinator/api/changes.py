@@ -77,6 +77,9 @@ class ChangesService(rpc.ChangesServicer):
     async def Enter(self, request: pb.EnterChangeRequest, context: _Context) -> pb.StateResponse:
         self._changes.require_deciding()
         peer, question = peer_of(context), _question_of(peer_of(context), request.question)
+        # A question about an unknown owner takes long, and releases would wait behind it.
+        if question.owner not in ("", peer.name):
+            raise RefusedError(Reason.UNKNOWN_OWNER, "the question is about another owner", expected=peer.name)
         kind = (await asyncio.to_thread(peek_bulletin, request.content)).kind
         if kind in (transfers.KIND, transfers.ACCEPTANCE):
             await (self._check_transfer if kind == transfers.KIND else self._check_acceptance)(peer, request)
@@ -112,7 +115,7 @@ class ChangesService(rpc.ChangesServicer):
             await self._require_covered(peer.delegation, value)
         await self._check_signer(value.identity, value.signer)
         if isinstance(value, Withdrawal):  # it needs no predecessor, so it is valid
-            await self._database.write(partial(ended.withdraw, value))
+            await self._database.write(partial(ended.withdraw, value, change.digest))
         answer = await self._enter(request, question)
         if isinstance(value, Delegations):
             self._delegated(value.owner)

@@ -9,6 +9,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs import services
+from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceRow
@@ -22,19 +23,21 @@ from keyquorum_core.release.key_request import peek_request
 __all__ = ["replace_grants", "withdraw"]
 
 
-def withdraw(value: Withdrawal, session: Session) -> None:
+def withdraw(value: Withdrawal, digest: str, session: Session) -> None:
     """Anyone who has the owner's TLS key can sign a withdrawal, so it ends only what its identity has made."""
     for grant in session.scalars(
         select(GrantRow).filter_by(owner=value.owner).where(GrantRow.grant_id.in_(value.ends))
     ):
         data = session.get(DataSetRow, grant.data_sha256)
         grant.revoked |= data is None or DataSetHeader.open(data.header).description.owner_identity == value.identity
+    # The ledger ignores a repeated withdrawal, so its name must not end later services.
+    is_new = session.scalar(select(ChangeRow.digest).filter_by(digest=digest).limit(1)) is None
     for row in session.scalars(select(ServiceRow).filter_by(owner=value.owner, revoked=False)).all():
         asked = peek_request(row.manifest)
         if asked.document.owner_identity != value.identity:
             continue
         is_listed = isinstance(asked.document, Manifest) and asked.document.service.listed
-        by_name = row.name == value.service and not (is_listed and value.spares_listed)
+        by_name = row.name == value.service and (not is_listed or (is_new and not value.spares_listed))
         if by_name or revocation_id(asked.binding().subject) in value.ends:
             services.revoke(row.owner, row.service_id, session)
 

@@ -118,7 +118,7 @@ class Changes:
         restriction takes one round trip to the custodians, and a decision takes two."""
         await self._append_after_rosters(content)
         # These take longer or have attachments, and releases would wait behind them.
-        is_large = question.status or question.outlook or question.subject or question.owner or question.keys
+        is_large = question.status or question.outlook or question.subject or question.keys
         along = None if is_large else question_message(question)
         early = await (self._witnesses.show(along) if restricts else self._witnesses.decide(along))
         return await self.ask(question, early=early)

@@ -15,7 +15,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME
 from keyquorum_core.changes.cancellations import COMPLETED, ceremony_topic, consent_topic, require_not_cancelled
 from keyquorum_core.changes.standing import REVOKED_POLICIES, require_roster_not_revoked, revoked_roster
-from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor, roster_in_force
+from keyquorum_core.changes.state import Effect, State, meaning, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.members import (
     KeyId,
@@ -113,19 +113,22 @@ def judge_certificate(content: bytes, state: State) -> Effect:
     check_present(plan, certificate.signers)
     require_not_cancelled(ceremony_topic(plan.ceremony_id), state)
     before = state.newest(topic)
-    marks = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
+    first, imported = plan.epoch, state.newest(old_key(plan.key_id))
+    # For a new or unconfirmed key, only the signers have checked that it follows their newest epoch.
     if before is not None:
         span = Span.parse(before.means)
         # The certificate of a ceremony that was given up must not replace a later epoch.
         _require_follows(plan, span.last, before.digest)
-        return Effect(topic, certificate.digest, str(Span(span.first, plan.epoch)), marks)
-    imported = state.newest(old_key(plan.key_id))
-    if imported is not None and "/" in imported.means:
+        first = span.first
+    elif imported is not None and "/" in imported.means:
         number, digest = imported.means.split("/")
         # Custodians that missed a rotation of release 0.1 and corrupt ones could return to the epoch before it.
         _require_follows(plan, int(number), digest)
-    # For a new or unconfirmed key, only the signers have checked that it follows their newest epoch.
-    return Effect(topic, certificate.digest, str(Span(plan.epoch, plan.epoch)), marks)
+    # Seeds are stored under this id. A custodian whose disk was reset could sign for it twice.
+    if meaning(ceremony_topic(plan.ceremony_id), state) == COMPLETED:
+        raise StateError(Reason.STATE, "another ceremony with this id is complete", actual=plan.ceremony_id)
+    marks = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
+    return Effect(topic, certificate.digest, str(Span(first, plan.epoch)), marks)
 
 
 def _require_follows(plan: CeremonyPlan, number: int, digest: str) -> None:

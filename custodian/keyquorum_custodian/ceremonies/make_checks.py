@@ -65,6 +65,7 @@ def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) 
             Reason.QUOTA,
             "this custodian has so many epochs that only the operators' threshold can order this one",
             expected=f"fewer than {most} epochs, destroyed ones included",
+            actual=seat.keystore.epoch_count(),
             next_step=f"Have more operators sign the plan. A backup holds at most {MAX_EPOCHS} epochs.",
         )
 

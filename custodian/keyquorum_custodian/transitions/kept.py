@@ -47,6 +47,10 @@ FROM change_topics AS kept JOIN changes USING (log, leaf_index)
 WHERE log = ?1 AND tag NOT IN (?3, ?4) AND NOT EXISTS (SELECT 1 FROM change_topics WHERE log = ?2 AND tag = kept.tag)
 GROUP BY tag
 """
+_CAME_BEFORE: Final = """
+SELECT 1 FROM ledger_reading CROSS JOIN changes AS one USING (log) CROSS JOIN changes AS other USING (log)
+WHERE one.digest = ? AND other.digest = ? AND one.leaf_index < other.leaf_index AND log <> ?
+"""
 _KEEP: Final = "INSERT OR IGNORE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
 _OFFERED: Final = 16
 _LISTS: Final = owners.DataSetValue.KIND, owners.ServiceValue.KIND, Delegations.KIND
@@ -217,6 +221,9 @@ class Kept:
         return "" if row is None else row.state
 
     def _is_new(self, log: Changes, change: InForce, kept: InForce, since: int) -> bool:
+        # Its signer's clock could have been ahead.
+        if self._keystore.select(_CAME_BEFORE, change.digest, kept.digest, log.log):  # check
+            return False
         if _type(change) == CHANGE_TYPE:
             return peek_bulletin(change.content).issued_at > since
         # The certificate of a ceremony that was given up is in no earlier log either.

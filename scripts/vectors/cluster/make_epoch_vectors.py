@@ -151,6 +151,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ("another one after the same epoch", certificate(5, older), "ROLLBACK", {}),
         ("a lower number", certificate(3, after), "ROLLBACK", {}),
         ("the next epoch, with a gap", sixth, "ok", {key: "4-6", **completed(6), CATALOGUE: "demo/6"}),
+        ("another key with the same id", certificate(6, older, key_id="twin"), "STATE", {}),
         ("a notice", registered, "ok", {epoch: ""}),
         ("consents from before the notice", erasure(4, policy), "ROLLBACK", {}),
         ("a consent is missing", erasure(4, policy, EVERYONE[1:], replaces=noticed), "SIGNATURE_MISSING", {}),

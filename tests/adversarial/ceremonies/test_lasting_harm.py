@@ -69,14 +69,14 @@ def test_cancelled_plans_raise_the_limit_only_for_the_operators_threshold(c):
 
 
 def test_the_last_room_in_backups_is_for_the_operators_threshold(c, monkeypatch):
-    monkeypatch.setattr(make_checks, "MAX_EPOCHS", 6)
+    monkeypatch.setattr(make_checks, "MAX_EPOCHS", 8)
     finish(Make.rotate(c, "canary", **POLICY))
     refused(Reason.QUOTA, Make.rotate(c, "canary", **POLICY).propose)
-    for _ in range(2):
+    for _ in range(3):
         finish(by_one(Make.rotate(c, "real")))
     refused(Reason.QUOTA, by_one(Make.rotate(c, "real")).propose)
     finish(Make.rotate(c, "real"))
-    assert c.nodes["ch-1"].keystore.epoch_count() == 6
+    assert c.nodes["ch-1"].keystore.epoch_count() == 8
 
 
 def test_seeds_under_a_taken_id_block_no_repair(five):

@@ -138,10 +138,6 @@ class ApprovalMethods:
                 digest, "a request that is not shown", (), "refused", "", 0, (), (), {name: value.refusal}
             )
         people = await self._fingerprints(opened.request.to)
-        # It could also enter the decision of an earlier key file.
-        if people.get(name, me.identity.public.fingerprint) != me.identity.public.fingerprint:
-            message = f"your decision does not count: the custodians know another identity as {name}"
-            raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=f"Use the present key file of {name}.")
         decisions = (await self._decisions([opened], people))[digest]
         return opened.record(name, decisions | ({name: REFUSED + refuse} if refuse else {}))
 

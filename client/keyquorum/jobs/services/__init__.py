@@ -1,6 +1,7 @@
 """Long-running services, which agents run with sealed secrets and data (docs/guides/owner/services.md).
 
 - ``methods``: the client's methods for services
+- ``listing``: lists, updates and revokes them in the ledger
 - ``record``: a service as its owner sees it
 - ``folder``: reads ``service.toml`` and the files next to it
 """

@@ -1,0 +1,134 @@
+"""A clock that is ahead, an earlier key file or a repeated request causes no false report (G9)."""
+
+import asyncio
+import time
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.cluster.changes import Changes
+from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum_core.changes.approvals import ApprovalRequest
+from keyquorum_core.changes.owners import CipherValue
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.errors import KeyquorumError, Reason
+from tests.adversarial.coordinator import test_service_updates
+from tests.adversarial.coordinator.test_nothing_to_change import Coordinator, revoke
+from tests.adversarial.coordinator.test_service_updates import TERMS
+from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
+from tests.adversarial.owners import test_transfers
+from tests.adversarial.promises.test_keys_as_stated import connect
+from tests.adversarial.transitions.test_former_heirs import alices_service
+from tests.support.scenes.changes import enter, owners_change, show
+from tests.support.scenes.transitions import withhold_decisions
+
+committee, folder = test_service_updates.committee, test_service_updates.folder
+older, owners = test_service_updates.older, test_service_updates.owners
+scene, template = test_transfers.scene, test_transfers.template
+
+
+def last(c):
+    return c.ledger.contents[max(c.ledger.contents)]
+
+
+def ahead_by(k, seconds):
+    listing = k.listing()
+    listing._session.clock = lambda: k.committee.clock() + seconds
+    return listing
+
+
+@pytest.mark.parametrize("ahead", [0, 3600])
+def test_no_earlier_revocation_with_a_later_date_ends_the_kept_one(scene, ahead):
+    c, (value, runs) = scene.committee, alices_service(scene)
+    c.open_all()
+    show(c)
+    k = Coordinator(c)
+    revoke(ahead_by(k, ahead).end_services, "model")
+    before = dict(c.ledger.contents)
+    withhold_decisions(c)
+    new = SimpleNamespace(service=SimpleNamespace(name="model"), not_after=value.services[0].not_after)
+    assert not asyncio.run(k.listing().service(new, value.services[0].id))  # pending: the manifest is sent
+    listed = last(c)
+    continue_with(c, before)
+    before = dict(c.ledger.contents)
+    withhold_decisions(c)
+    c.clock.now += 5
+    revoke(k.listing().end_services, "model")  # raises unless it is in force
+    continue_with(c, before)
+    enter(c, listed)
+    scene.node = c.nodes["ch-1"]
+    scene.passes(0)
+    assert runs() == Reason.REVOKED
+
+
+@pytest.mark.parametrize("ahead", [0, 3600])
+def test_no_predecessor_with_a_later_date_ends_a_kept_oldest_epoch(committee, ahead):
+    c, k = committee, Coordinator(committee)
+    revoke(ahead_by(k, ahead).oldest, "key-1", "secrets", 2)
+    before = dict(c.ledger.contents)
+    withhold_decisions(c)
+    c.clock.now += 5
+    value = CipherValue(**k.who, key_id="key-1", name="secrets", oldest=3)
+    enter(c, owners_change(c, c.owner.identity, value))
+    continue_with(c, before)
+    found = {max(e.means for e in n.changes.restricting(value.topic)) for n in c.nodes.values()}
+    assert found == {"3"}
+
+
+def use_key(monkeypatch, client, keys):
+    monkeypatch.setattr(client._session, "unlocked", AsyncMock(return_value=keys))
+
+
+async def test_no_earlier_key_refuses_a_hidden_request(owners, monkeypatch):
+
+    c, bob = owners.committee, owners.new("bob")
+    request = ApprovalRequest(
+        owner="bob",
+        identity=bob.identity.public,
+        delegate="",
+        to=("alice",),
+        reason="why",
+        document=b"",
+        not_after=int(time.time()) + 3000,
+        key_id="key-1",
+        classification="internal",
+    ).signed(bob.identity, c.roster, int(time.time()))
+    await owners.enter(request)
+    digest = name_of(request).digest
+    monkeypatch.setattr(Changes, "approval_requests", AsyncMock(return_value=[request]))
+    async with connect(owners.scene) as client:
+        await client.approve(digest)
+        use_key(monkeypatch, client, owners.new("alice"))
+        with pytest.raises(KeyquorumError, match="does not count"):
+            await client.approve(digest, refuse="stop")
+        monkeypatch.setattr(Changes, "approval_requests", AsyncMock(return_value=[]))
+        with pytest.raises(KeyquorumError, match="does not count"):
+            await client.approve(digest, refuse="stop now")
+
+
+async def test_no_earlier_key_revokes_a_name(owners, folder, monkeypatch):
+    await owners.service(earlier := owners.new("alice"))
+    async with connect(owners.scene) as client:
+        await client.service_create(folder, **TERMS)
+        use_key(monkeypatch, client, earlier)
+        with pytest.raises(KeyquorumError, match="does not count"):
+            await client.service_revoke("model")
+
+
+async def test_no_repeated_revocation_stops_a_later_service(owners, folder, monkeypatch):
+    sent, honest = [], Changes.enter
+
+    async def record(own, content, **how):
+        sent.append((own, content, how))
+        return await honest(own, content, **how)
+
+    async with connect(owners.scene) as client:
+        await client.service_create(folder, **TERMS)
+        monkeypatch.setattr(Changes, "enter", record)
+        await client.service_revoke("model")
+        await client.service_create(folder, **TERMS)
+        await honest(sent[0][0], sent[0][1], **sent[0][2])
+        assert [each.state for each in await client.services()] == ["active", "revoked"]
+
+        assert await (await ServiceListing.of(client._session)).services("model")
