@@ -59,13 +59,15 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
 
 def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     most = MAX_EPOCHS // 2 if plan.policy.canary else MAX_EPOCHS * 9 // 10
+    # A drill can make this custodian lose an epoch, and a repair can bring it back later.
+    count = max(seat.keystore.epoch_count(), seat.changes.certificate_count())
     # The coordinator may rotate a canary at will, and one operator any key. No backup could then hold all epochs.
-    if len(signers) < seat.roster.operator_threshold and seat.keystore.epoch_count() >= most:
+    if len(signers) < seat.roster.operator_threshold and count >= most:
         raise RefusedError(
             Reason.QUOTA,
             "this custodian has so many epochs that only the operators' threshold can order this one",
             expected=f"fewer than {most} epochs, destroyed ones included",
-            actual=seat.keystore.epoch_count(),
+            actual=count,
             next_step=f"Have more operators sign the plan. A backup holds at most {MAX_EPOCHS} epochs.",
         )
 
@@ -102,7 +104,7 @@ def _check_number(seat: CeremonySeat, plan: CeremonyPlan, newest: EpochRow | Non
             f"another ceremony for key {rival.key_id} epoch {rival.epoch} is {rival.state}",
             expected="no other ceremony for this epoch",
             actual=rival.ceremony_id,
-            next_step=f"Finish or cancel ceremony {rival.ceremony_id}.",
+            next_step=f"Wait for its end, or run `keyquorum key cancel {rival.ceremony_id}`.",
         )
 
 
@@ -110,12 +112,14 @@ def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str
     own = seat.keystore.newest_epoch(plan.key_id)
     # A new custodian knows the key's numbers only from the ledger.
     real = max(0 if own is None else own.epoch, seat.newest_number(plan.key_id))
+    # A restored custodian believes gaps of half the limit. One operator must get past what a coordinator has used up.
+    last = real + (MAX_SKIPPED // 2 if signers else MAX_SKIPPED // 4)
     # Each plan raises the limit below, also one that makes no epoch. A coordinator could send any number of those.
-    if plan.epoch > real + MAX_SKIPPED and len(signers) < seat.roster.operator_threshold:
+    if plan.epoch > last and len(signers) < seat.roster.operator_threshold:
         raise RefusedError(
             Reason.CEREMONY,
-            "the ceremony plan skips too many epoch numbers, unless the operators' threshold signs it",
-            expected=f"{real + 1}…{real + MAX_SKIPPED}",
+            "the ceremony plan skips too many epoch numbers, unless more operators sign it",
+            expected=f"{real + 1}…{last}",
             actual=plan.epoch,
             next_step=f"Write the order with `keyquorum key rotate --epoch {plan.epoch} --out FILE`, for them to sign.",
         )

@@ -12,6 +12,8 @@ from keyquorum_runtime.timestamps import moment
 
 __all__ = ["asked_by", "difference"]
 
+_MAX_OWNERS = 10_000
+
 
 def asked_by(signers: tuple[str, ...]) -> str:
     """Who ordered the ceremony, in words."""
@@ -50,11 +52,14 @@ def _destroyed(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
     row = seat.keystore.epoch(plan.key_id, plan.epoch)
     count = len(plan.quorum.indices_of(seat.me)) if row is not None and seat.me in plan.quorum.ids else 0
     state = row.state if row is not None else "not held here"
+    # The coordinator could invent so many owners that the admin's command cannot read this request.
+    owners = dependents(seat.keystore, plan.key_id, plan.epoch)
+    shown = [*owners[:_MAX_OWNERS], f"{len(owners) - _MAX_OWNERS} more owners"] if owners[_MAX_OWNERS:] else owners
     return [
         f"- key {plan.key_id} epoch {plan.epoch}: {state}, certificate {plan.certificate}",
         f"- {count} seeds at this custodian, and all seeds of the epoch at every other custodian",
         "! data encrypted under this epoch can never be decrypted again",
-        *(f"! still registered: {each}" for each in dependents(seat.keystore, plan.key_id, plan.epoch)),
+        *(f"! still registered: {each}" for each in shown),
         *(f"! {line}" for line in still_contained(seat.keystore, plan.key_id, plan.epoch)),
     ]
 

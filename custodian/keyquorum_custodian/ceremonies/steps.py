@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedBy, OrderedPlan, check_date, open_plan
-from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, Kind, State, Step
+from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, PLAN_SKEW, REBUILDING, Kind, State, Step
 from keyquorum_core.changes.cancellations import ceremony_topic, require_not_cancelled
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
@@ -136,6 +136,8 @@ class Steps:
                 return await self._proposed_before(row, stored[1], unsigned)
         if rosters:
             self._learn_rosters(rosters)
+        if plan.kind in MAKING and row is None:
+            self._cancel_dead_rival(plan)
         await self._check(plan, ordered.signers, certificate, known=row is not None)
         fresh = row is None
         # Seeds are stored under this id. A custodian that was absent, restored or replaced has no row with it.
@@ -151,6 +153,16 @@ class Steps:
         else:
             answer = self._destroying.propose(row, plan, fresh=fresh)
         return Proposed(plan.ceremony_id, answer)
+
+    def _cancel_dead_rival(self, plan: CeremonyPlan) -> None:
+        """An open ceremony keeps its epoch number. A coordinator that has no record of it would never cancel it."""
+        rival = self._keystore.live_ceremony(plan.key_id, plan.epoch)
+        if rival is None or rival.state in (State.CONFIRMED, State.ACTIVE):
+            return
+        seat, old = self._seat, CeremonyPlan.parse(rival.plan)
+        has_ended = seat.changes.newest(ceremony_topic(old.ceremony_id)) is not None
+        if has_ended or old.roster_digest != seat.roster_digest or old.created_at + PLAN_LIFETIME < seat.now():
+            self._cancel(rival, "its plan has ended")
 
     def _is_used(self, plan: CeremonyPlan) -> bool:
         # A restored custodian can still be asked for the receipt of a complete erasure.

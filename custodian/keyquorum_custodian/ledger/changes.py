@@ -16,6 +16,7 @@ from typing import Final
 
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.epochs import CATALOGUE
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.rules import NO_HISTORY, judge, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce
@@ -203,6 +204,11 @@ class Changes:
         """All that the topic has meant in the first ``size`` leaves."""
         query = "SELECT means FROM change_topics WHERE log = ? AND tag = ? AND leaf_index < ?"
         return [str(means) for (means,) in self._keystore.select(query, self._log, topic.tag, size)]
+
+    def certificate_count(self) -> int:
+        """The number of epochs that this log has, erased ones included."""
+        query = "SELECT count(*) FROM change_topics WHERE log = ? AND tag = ? AND instr(means, ' ') = 0"
+        return number(self._keystore.select(query, self._log, CATALOGUE.tag)[0][0])
 
     def meanings_at(self, index: int) -> list[str]:
         """What the change in this leaf means, in its topic and in its marks."""

@@ -6,18 +6,21 @@ from keyquorum_core.ceremony import make as m
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, parts_header, seal_parts
 from keyquorum_core.ceremony.plan import PLAN_TYPE, OrderedBy
+from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.ceremonies import make_checks
 from keyquorum_custodian.ceremonies.make import Shared
+from keyquorum_custodian.drills.faults import faults_of
 from tests.adversarial.ceremonies.test_unsigned_rotations import Unsigned, bare, commitments_in, key_in
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.custodian import save_keys
+from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, let_ledger_decide, show
 from tests.support.scenes.promises import open_committee
-from tests.support.scenes.transitions import enter_offers, next_roster
+from tests.support.scenes.transitions import approve, enter_offers, next_roster, vouch
 
 POLICY = {"ordered_by": OrderedBy.POLICY}
 
@@ -62,10 +65,10 @@ def test_one_operator_uses_up_no_numbers_of_a_key_that_is_still_to_come(c):
 
 
 def test_cancelled_plans_raise_the_limit_only_for_the_operators_threshold(c):
-    by_one(Make.rotate(c, "real", epoch=1001)).confirm().cancel()
-    refused(Reason.CEREMONY, by_one(Make.rotate(c, "real", epoch=1002)).propose)
-    finish(Make.rotate(c, "real", epoch=1002))
-    assert c.nodes["ch-1"].keystore.newest_epoch("real").epoch == 1002
+    by_one(Make.rotate(c, "real", epoch=501)).confirm().cancel()
+    refused(Reason.CEREMONY, by_one(Make.rotate(c, "real", epoch=502)).propose)
+    finish(Make.rotate(c, "real", epoch=502))
+    assert c.nodes["ch-1"].keystore.newest_epoch("real").epoch == 502
 
 
 def test_the_last_room_in_backups_is_for_the_operators_threshold(c, monkeypatch):
@@ -103,3 +106,65 @@ def test_seeds_under_a_taken_id_block_no_repair(five):
     Rebuild(c, "real", 2, "is-1").restore()
     c.close()
     assert c.open("is-1").keystore.epoch("real", 2).state == "active"
+
+
+def due_key(c):
+    finish(Make(c, c.plan("due", policy=KeyPolicy(rotate_after_seconds=3600))))
+    c.clock.now += 3601
+    show(c)
+
+
+def abandon(c, key, epoch, *at):
+    make = Make.rotate(c, key, epoch=epoch, **POLICY).deliver()
+    for name in at:
+        make.confirm_one(name)
+    make.cancel()
+
+
+def test_one_operator_gets_past_the_numbers_that_the_coordinator_has_used(c):
+    due_key(c)
+    abandon(c, "due", 251, "ch-1")
+    refused(Reason.CEREMONY, Make.rotate(c, "due", epoch=252, **POLICY).propose)
+    finish(by_one(Make.rotate(c, "due", epoch=252)))
+    assert c.nodes["ch-1"].keystore.newest_epoch("due").epoch == 252
+
+
+def test_abandoned_rotations_block_no_restore(c):
+    for key, name in (("canary", "is-1"), ("real", "no-1")):
+        by_one(Make.rotate(c, key, epoch=501)).deliver().confirm_one(name)
+    restoring.wreck_and_restore(c, "ch-1")
+    c.ledger.enter(c.roster_envelope)
+    for name in c.ids:
+        c.open(name, shown=False)
+    vouch(c)
+    approve(node := c.nodes["ch-1"], "restore")
+    nonce, _ = node.restoration.challenge()
+    node.restoration.vouch(nonce, restoring.all_say(c, "ch-1", nonce))
+    assert node.keystore.signed_epoch("real") == 501
+
+
+def test_epochs_that_a_drill_has_lost_take_room_too(c, monkeypatch):
+    monkeypatch.setattr(make_checks, "MAX_EPOCHS", 8)
+    for _ in range(2):
+        make = Make.rotate(c, "canary", **POLICY).confirm()
+        for node in c.nodes.values():
+            faults_of(node).inject("ab" * 16, "canary", "lost", seconds=1)
+        finish(make)
+    refused(Reason.QUOTA, Make.rotate(c, "canary", **POLICY).propose)
+
+
+@pytest.mark.parametrize("end", ["its date", "a roster", "a cancellation"])
+def test_a_forgotten_proposal_keeps_its_number_only_until_its_end(c, end):
+    (forgotten := Make.rotate(c, "canary", **POLICY)).propose_one("ch-1")
+    refused(Reason.EXISTS, Make.rotate(c, "canary").propose_one, "ch-1")
+    if end == "its date":
+        c.clock.now += 10 * 86400
+    elif end == "a roster":
+        next_roster(c)
+    else:
+        enter(c, Cancellation(forgotten.id).sign(c.operator.identity, c.roster, int(c.clock())))
+    for _ in range(3):
+        show(c)
+        enter_offers(c, *c.ids)
+    finish(Make.rotate(c, "canary"))
+    assert c.nodes["ch-1"].keystore.newest_epoch("canary").epoch == 2
