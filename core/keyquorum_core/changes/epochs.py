@@ -124,11 +124,15 @@ def judge_certificate(content: bytes, state: State) -> Effect:
         number, digest = imported.means.split("/")
         # Custodians that missed a rotation of release 0.1 and corrupt ones could return to the epoch before it.
         _require_follows(plan, int(number), digest)
-    # Seeds are stored under this id. A custodian whose disk was reset could sign for it twice.
-    if meaning(ceremony_topic(plan.ceremony_id), state) == COMPLETED:
-        raise StateError(Reason.STATE, "another ceremony with this id is complete", actual=plan.ceremony_id)
+    _require_unused(plan.ceremony_id, state)
     marks = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
     return Effect(topic, certificate.digest, str(Span(first, plan.epoch)), marks)
+
+
+def _require_unused(ceremony_id: str, state: State) -> None:
+    # Custodians that have forgotten an id could sign for it again. No one could cancel that, and seeds would mix.
+    if meaning(ceremony_topic(ceremony_id), state) == COMPLETED:
+        raise StateError(Reason.STATE, "another ceremony with this id is complete", actual=ceremony_id)
 
 
 def _require_follows(plan: CeremonyPlan, number: int, digest: str) -> None:
@@ -232,6 +236,7 @@ def judge_erasure(content: bytes, state: State) -> Effect:
     require_in_time(change, state)
     require_not_cancelled(ceremony_topic(erasure.ceremony_id), state)
     require_not_cancelled(consent_topic(erasure.ceremony_id), state)
+    _require_unused(erasure.ceremony_id, state)
     marks = {ceremony_topic(erasure.ceremony_id): COMPLETED, CATALOGUE: f"{erasure.topic.name} {ERASED}"}
     return Effect(erasure.topic, change.digest, ERASED, marks)
 

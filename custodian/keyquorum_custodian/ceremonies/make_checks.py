@@ -58,11 +58,15 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
 
 
 def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+    if len(signers) >= seat.roster.operator_threshold:
+        return
     most = MAX_EPOCHS // 2 if plan.policy.canary else MAX_EPOCHS * 9 // 10
     # A drill can make this custodian lose an epoch, and a repair can bring it back later.
     count = max(seat.keystore.epoch_count(), seat.changes.certificate_count())
+    # The coordinator could withhold one certificate of each key, and leave this custodian out of some of them.
+    count += 2 * seat.keystore.unfinished_keys()
     # The coordinator may rotate a canary at will, and one operator any key. No backup could then hold all epochs.
-    if len(signers) < seat.roster.operator_threshold and count >= most:
+    if count >= most:
         raise RefusedError(
             Reason.QUOTA,
             "this custodian has so many epochs that only the operators' threshold can order this one",

@@ -249,6 +249,10 @@ class SeedRecords(Vault):
 
     def move_ceremony(self, ceremony_id: str, state: State, now: int, cause: str = "") -> None:
         """Change a ceremony's state. A cancelled ceremony keeps the state that it was cancelled from."""
+        stored = self._rows("SELECT state FROM ceremonies WHERE ceremony_id = ?", ceremony_id)
+        # A repair of another key can cancel a ceremony while its step runs. Only a certificate ends a cancellation.
+        if stored and stored[0][0] == State.CANCELLED and state is not State.ACTIVE:
+            raise StateError(Reason.STATE, f"ceremony {ceremony_id} is cancelled")
         came_from = "state" if state is State.CANCELLED else "cancelled_from"
         self._db.execute(
             f"UPDATE ceremonies SET cancelled_from = {came_from}, state = ?, cause = ?, updated_at = ?"  # noqa: S608
@@ -276,6 +280,15 @@ class SeedRecords(Vault):
             " UNION ALL SELECT key_id, epoch FROM epochs) GROUP BY key_id"
         )
         return {str(key_id): number(epoch) for key_id, epoch in rows}
+
+    def unfinished_keys(self) -> int:
+        """How many keys lack the epoch of the last certificate that this custodian has signed."""
+        rows = self._rows(
+            "SELECT count(*) FROM"
+            " (SELECT key_id, max(epoch) AS epoch FROM signed_epochs WHERE ceremony_id <> '' GROUP BY key_id)"
+            " LEFT JOIN epochs USING (key_id, epoch) WHERE ceremony_id IS NULL"
+        )
+        return number(rows[0][0])
 
     def seen_epoch(self, key_id: str) -> int:
         """The highest epoch number in any plan that this custodian accepted; 0 for an unknown key."""

@@ -170,6 +170,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
             "ok",
             {epoch_topic("demo", 3): ERASED, **completed("erase 3"), CATALOGUE: "demo/3 erased"},
         ),
+        ("another erasure with its id", erasure(3, OrderedBy.OPERATORS), "STATE", {}),
         ("a cancellation after the outcome", cancel(6, "ann"), "STATE", {}),
         ("a custodian cancels as an operator", cancel(7, member), "SIGNATURE", {}),
         ("a cancellation", cancel(7, "ann"), "ok", {ceremony_topic(ceremony(7)): CANCELLED}),

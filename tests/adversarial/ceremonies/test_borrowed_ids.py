@@ -4,7 +4,7 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import Kind, State
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
@@ -50,6 +50,7 @@ def test_a_ceremony_with_the_same_id_does_not_stop_a_repair(five):
     Rebuild(five, "key-1", 2, "ch-1", **UNSIGNED).restore()
     assert on_disk(five, "ch-1", make) == set(five.quorum.indices_of("ch-1"))
     refused(Reason.STATE, store.replace_parts_by_seeds, row, {99: bytes(32)})
+    refused(Reason.STATE, store.move_ceremony, make.id, State.SHARED, 0)
 
 
 @pytest.mark.parametrize("decision", ["approved", "cancelled", "cancelled afterwards"])

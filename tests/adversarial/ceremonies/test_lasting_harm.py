@@ -168,3 +168,10 @@ def test_a_forgotten_proposal_keeps_its_number_only_until_its_end(c, end):
         enter_offers(c, *c.ids)
     finish(Make.rotate(c, "canary"))
     assert c.nodes["ch-1"].keystore.newest_epoch("canary").epoch == 2
+
+
+def test_withheld_certificates_take_room_too(c, monkeypatch):
+    monkeypatch.setattr(make_checks, "MAX_EPOCHS", 8)
+    for key in ("first", "second"):
+        by_one(Make(c, c.plan(key))).confirm()
+    refused(Reason.QUOTA, by_one(Make(c, c.plan("third"))).propose)

@@ -19,7 +19,7 @@ const PLAN = {
 const catalogue = (means) => mark("catalogue", "epochs", null, means);
 
 function completion(state, id) {
-  need(state.get("cancellation", id)?.means !== "cancelled", "STATE", "the ceremony was cancelled");
+  need(!state.get("cancellation", id), "STATE", "the ceremony was cancelled, or its id is used");
   return mark("cancellation", id, null, "completed");
 }
 
@@ -54,7 +54,6 @@ export function certificate(envelope, state) {
   const [number, imported] = before ? [] : (state.get("old-key", plan.key_id)?.means.split("/") ?? []);
   const follows = !imported || (plan.certificate === imported && plan.epoch > Number(number));
   need(follows, "ROLLBACK", "the plan does not follow the imported epoch");
-  need(state.get("cancellation", plan.ceremony_id)?.means !== "completed", "STATE", "the ceremony's id is used");
   const own = mark("key", plan.key_id, null, `${first}-${plan.epoch}`);
   return { marks: [own, completion(state, plan.ceremony_id), catalogue(`${plan.key_id}/${plan.epoch}`)] };
 }
