@@ -29,6 +29,7 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.certificates import RENEW_BEFORE, dates_of, is_authority, self_signed
 from keyquorum_runtime.tls.expiry import Expiry, expiry_of, warnings
+from keyquorum_runtime.tls.pairs import is_one_of
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
@@ -138,7 +139,7 @@ def offered(config: CustodianConfig, entry: RosterCustodian) -> bytes:
         card = read_bytes(config.path(NEXT) / CARD, "the new card", 1 << 20)
         found = open_card(card, cluster=config.cluster).custodian
         others_same = found.is_among([replace(entry, tls_certificate=found.tls_certificate)])
-        if others_same and found.tls_certificate != entry.tls_certificate and has_next(config, found.tls_certificate):
+        if others_same and not has_next(config, entry.tls_certificate) and has_next(config, found.tls_certificate):
             return card
     return b""
 
@@ -178,7 +179,7 @@ def tls_warnings(config: CustodianConfig, roster: Roster, files: TlsFiles, now: 
 
 def _names(folder: Path, certificate: str) -> bool:
     try:
-        return (folder / TLS_CERTIFICATE).read_bytes() == certificate.encode()
+        return is_one_of((folder / TLS_CERTIFICATE).read_bytes(), [certificate])
     except OSError:
         return False
 

@@ -34,6 +34,7 @@ from keyquorum_runtime.tls.certificates import (
     self_signed,
 )
 from keyquorum_runtime.tls.expiry import Expiry
+from keyquorum_runtime.tls.pairs import is_one_of
 
 __all__ = ["REFUSED", "ROLES", "Callers", "CertificatesService", "load_authority", "next_certificate", "refuse_earlier"]
 
@@ -81,8 +82,8 @@ def next_certificate(config: CoordinatorConfig, roster: Roster, now: int) -> byt
     made = read_bytes(following[0], "the next TLS certificate", 64 << 10) if following[0].is_file() else b""
     if made == present:  # it has taken the old one's place, and needs a successor itself one day
         made = b""
-    if made.decode("ascii", "replace") in roster.coordinator_tls:
-        if present.decode("ascii", "replace") not in roster.coordinator_tls or dates_of(present)[1] <= now:
+    if is_one_of(made, roster.coordinator_tls):
+        if not is_one_of(present, roster.coordinator_tls) or dates_of(present)[1] <= now:
             replace_file(paths[1], read_bytes(following[1], "the next TLS key", 64 << 10), mode=0o600)
             replace_file(paths[0], made)
         return b""

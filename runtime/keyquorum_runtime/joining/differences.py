@@ -12,6 +12,7 @@ import re
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -26,6 +27,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_runtime.timestamps import moment, utc
 from keyquorum_runtime.tls.certificates import dates_of, name_of
+from keyquorum_runtime.tls.pairs import is_one_of
 
 __all__ = ["certificate_facts", "changes", "differences", "names_keys_of"]
 
@@ -60,10 +62,15 @@ def changes(before: Roster | None, after: Roster) -> list[str]:
 def names_keys_of(roster: Roster, request: JoinRequest) -> bool:
     """Whether the roster has exactly the keys of a custodian's, operator's or coordinator's request."""
     if request.role == "custodian":
-        return request.custodian.is_among(roster.custodians)
+        own = request.custodian
+        return own.is_among(
+            replace(each, tls_certificate=own.tls_certificate)
+            for each in roster.custodians
+            if each.id == own.id and is_one_of(own.tls_certificate.encode(), [each.tls_certificate])
+        )
     if request.role == "coordinator":
         log_key = roster.log_key.encode() if roster.log_key else ""
-        return request.text("certificate") in roster.coordinator_tls and request.text("log_key") == log_key
+        return is_one_of(request.parts["certificate"], roster.coordinator_tls) and request.text("log_key") == log_key
     return request.role == "operator" and request.person in roster.operator_identities().items()
 
 

@@ -6,6 +6,7 @@ members of a certificate (RFC 5280 §4.1). It trusts nothing: the TLS library ve
 
 import base64
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Annotated, Final, Protocol
 
@@ -24,6 +25,7 @@ __all__ = [
     "dates_of",
     "dns_name",
     "encoded_key",
+    "is_one_of",
     "private_key",
     "spiffe_id",
     "unmatched",
@@ -123,6 +125,24 @@ def dates_of(certificate: bytes, what: str = "the peer") -> tuple[int, int]:
     """First and last moment of a certificate (PEM), in Unix seconds. Raises :class:`MalformedError`. ``what`` names the
     owner in errors."""
     return _outline(certificate, what)[:2]
+
+
+def is_one_of(certificate: bytes, named: Iterable[str]) -> bool:
+    """Whether a certificate has the DER of one of ``named``. All are PEM, whose lines can have any length."""
+    wanted = _rewritten(certificate)
+    return any(_rewritten(each.encode()) == wanted for each in named)
+
+
+def _rewritten(pem: bytes) -> bytes:
+    """The same text for every PEM form of one certificate. Any other file stays as it is."""
+    found = _SINGLE.fullmatch(pem.rstrip(b"\n") + b"\n")
+    if found is None:
+        return pem
+    try:
+        der = base64.b64decode(found[1].replace(b"\n", b""), validate=True)
+    except ValueError:
+        return pem
+    return b"-----BEGIN CERTIFICATE-----\n%b-----END CERTIFICATE-----\n" % base64.encodebytes(der)
 
 
 def check_pair(identity: TlsIdentity, what: str) -> None:

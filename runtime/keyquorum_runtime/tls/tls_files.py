@@ -12,7 +12,7 @@ from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.tls.pairs import DAY, TlsIdentity, check_pair, dates_of
+from keyquorum_runtime.tls.pairs import DAY, TlsIdentity, check_pair, dates_of, is_one_of
 
 __all__ = ["CallerFiles", "TlsFiles", "TlsInMemory"]
 
@@ -171,7 +171,7 @@ class TlsFiles:
     def _check(self, identity: TlsIdentity) -> _Pair:
         ends = dates_of(identity.certificate, self.what)[1]
         named = identity.certificate.decode("ascii", "replace")
-        if self.trusted is not None and named not in self.trusted:
+        if self.trusted is not None and not is_one_of(identity.certificate, self.trusted):
             raise RefusedError(
                 Reason.ROSTER,
                 f"the roster does not name the TLS certificate of {self.what} on disk",
