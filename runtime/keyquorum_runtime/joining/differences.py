@@ -1,6 +1,7 @@
 """Describes a document's changes as lines for people: ``-`` marks a removed value and ``+`` a new one.
 
-The lines are made from the signed bytes on the reader's own machine, and leave out no change.
+The lines are made from the signed bytes on the reader's own machine, and leave out no change. The signed values
+decide what has changed, because two values can have one text. The version is in the document's title.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import hashlib
 import json
 import re
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -25,7 +26,7 @@ from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import REVOCATIONS, Revocations
-from keyquorum_runtime.timestamps import moment, utc
+from keyquorum_runtime.timestamps import LAST_SECOND, moment, utc
 from keyquorum_runtime.tls.certificates import dates_of, name_of
 from keyquorum_runtime.tls.pairs import is_one_of
 
@@ -34,11 +35,26 @@ __all__ = ["certificate_facts", "changes", "differences", "names_keys_of"]
 _DURATION: Final = re.compile(r"(?:^|[/_])(?:seconds|age)$")
 _DATE: Final = re.compile(r"(?:^|[/_])(?:at|until)$")
 _UNITS: Final = (("day", 86400), ("hour", 3600), ("minute", 60), ("second", 1))
+_SAME_WORDS: Final = "The words are the same, but the digest is not. A false digest REMOVES the member"
+_SAME_CERTIFICATE: Final = "The certificate is the same, but its PEM text is not. Nodes of earlier releases can STOP"
+
+
+class _Fact(NamedTuple):
+    """A ``signed`` value whose ``text`` for people leaves something out. ``warning`` explains a change of that part."""
+
+    text: str
+    signed: str
+    warning: str = "It reads the same, but the signed value has changed"
+
+    def __str__(self) -> str:
+        return self.text
 
 
 def differences(before: Document | None, after: Document, register: Register | None = None) -> tuple[str, ...]:
     """The changes from ``before`` to ``after``. For new keys in a roster, also the words of their request."""
     lines = _compared(_facts(before) if before else {}, _facts(after))
+    if before:
+        lines += _other_changes(before, after)
     if before and after.replaces not in ("", before.digest):
         lines.insert(0, f"  Its signers compared it with another version. This is the difference to {before.title}.")
     if after.kind == MEMBERS and before and read_members(after.body).items() - read_members(before.body).items():
@@ -56,7 +72,9 @@ def differences(before: Document | None, after: Document, register: Register | N
 
 def changes(before: Roster | None, after: Roster) -> list[str]:
     """The changes between two rosters. Without the first, all of the second."""
-    return _compared(dict(_members(before)) if before else {}, dict(_members(after)))
+    if before is None:
+        return _compared({}, dict(_members(after)))
+    return _compared(dict(_members(before)), dict(_members(after))) + _other_roster_changes(before, after)
 
 
 def names_keys_of(roster: Roster, request: JoinRequest) -> bool:
@@ -74,10 +92,47 @@ def names_keys_of(roster: Roster, request: JoinRequest) -> bool:
     return request.role == "operator" and request.person in roster.operator_identities().items()
 
 
+def _other_changes(before: Document, after: Document) -> list[str]:
+    """The changes of values that a document shown in full leaves out."""
+    old, new = before.content, after.content
+    if isinstance(old, Roster) and isinstance(new, Roster):
+        return _other_roster_changes(old, new)
+    if not isinstance(old, Bulletin) or not isinstance(new, Bulletin):
+        return []
+    lines = _compared(_heading(old), _heading(new))
+    if new.kind == REVOCATIONS.name:
+        with suppress(MalformedError):
+            first, second = (list(_entries(Revocations.read(each))) for each in (old, new))
+            lines += _reordered("entries", first, second)
+    return lines
+
+
+def _heading(bulletin: Bulletin) -> dict[str, str]:
+    return {"kind": bulletin.kind, "cluster": bulletin.cluster, "cluster id": bulletin.cluster_id or "none"}
+
+
+def _other_roster_changes(before: Roster, after: Roster) -> list[str]:
+    lines = _reordered("coordinator certificates", before.coordinator_tls, after.coordinator_tls)
+    if after.previous not in (before.digest, before.previous):
+        lines.append(f"  It does not follow version {before.version} directly, but the roster {after.previous or '-'}.")
+    return lines
+
+
+def _reordered(what: str, old: Sequence[object], new: Sequence[object]) -> list[str]:
+    kept = set(old) & set(new)
+    if [each for each in old if each in kept] == [each for each in new if each in kept]:
+        return []
+    return [f"  The {what} that stay have another order, or are repeated differently."]
+
+
 def _compared(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
     lines = []
     for name in {**old, **new}:
-        if old.get(name) == new.get(name):
+        was, now = old.get(name), new.get(name)
+        if was == now:
+            continue
+        if isinstance(was, _Fact) and isinstance(now, _Fact) and was.text == now.text:
+            lines += [f"- {name}: {was.signed}", f"+ {name}: {now.signed}", f"  {now.warning}."]
             continue
         first, second = (str(side[name]).split("\n") if name in side else [] for side in (old, new))
         if max(len(first), len(second)) > 1:
@@ -92,11 +147,12 @@ def _facts(document: Document) -> dict[str, object]:
     content = document.content
     if isinstance(content, Roster):
         return dict(_members(content))
-    valid = {"valid": f"{utc(document.issued_at)} to {utc(document.expires_at)} UTC"}
+    valid = {"valid": _validity(document)}
     if isinstance(content, Bulletin) and content.last_moment:
-        valid["can enter the ledger"] = f"until {moment(content.last_moment)}"
+        valid["can enter the ledger"] = _Fact(f"until {moment(content.last_moment)}", str(content.last_moment))
     if document.kind == MEMBERS:
-        return {**valid, **{name: words_of(digest) for name, digest in read_members(document.body).items()}}
+        members = read_members(document.body).items()
+        return {**valid, **{name: _Fact(words_of(digest), digest, _SAME_WORDS) for name, digest in members}}
     if isinstance(content, Bulletin) and document.kind == REVOCATIONS.name:
         with suppress(MalformedError):  # such a body is shown as it is
             return {**valid, **dict(_entries(Revocations.read(content)))}
@@ -104,10 +160,16 @@ def _facts(document: Document) -> dict[str, object]:
     return {**valid, **dict(_flat("", body))}
 
 
-def _entries(revocations: Revocations) -> Iterator[tuple[str, str]]:
+def _validity(document: Document | Roster) -> _Fact:
+    first, last = document.issued_at, document.expires_at
+    return _Fact(f"{utc(first)} to {utc(last)} UTC", json.dumps([first, last]))
+
+
+def _entries(revocations: Revocations) -> Iterator[tuple[str, _Fact]]:
     for state, entries in (("REVOKED", revocations.revoked), ("no longer revoked", revocations.lifted)):
         for each in entries.values():
-            yield f"{each.target} {each.subject}", f"{state} since {moment(each.at)}: {each.reason}"
+            text = f"{state} since {moment(each.at)}: {each.reason}"
+            yield f"{each.target} {each.subject}", _Fact(text, json.dumps(each.as_json()))
 
 
 def _duration(seconds: int) -> str:
@@ -128,21 +190,24 @@ def _shown(path: str, value: object) -> str:
         return "[" + ", ".join(_shown(path, each) for each in value) + "]"
     if type(value) is int and value > 0:
         if _DATE.search(path):
-            return moment(value)
+            return moment(value) if value <= LAST_SECOND else f"{moment(value)} ({value})"
         if _DURATION.search(path):
             return _duration(value)
     return json.dumps(value)
 
 
-def _flat(path: str, value: object) -> Iterator[tuple[str, str]]:
+def _flat(path: str, value: object) -> Iterator[tuple[str, _Fact]]:
     """Each value with its path. An object in a list stays on one line, so that an insertion changes only that line."""
     if isinstance(value, dict) and value:
         for name, each in value.items():
-            yield from _flat(f"{path}/{json.dumps(name) if '/' in name else name}", each)
+            # Two values must never have one path, or the second would hide the first.
+            step = json.dumps(name) if "/" in name or '"' in name else name
+            yield from _flat(f"{path}/{step}", each)
     elif isinstance(value, list) and any(isinstance(each, dict) for each in value):
-        yield path, "\n".join(_shown(path, each) for each in value)
+        yield path, _Fact("\n".join(_shown(path, each) for each in value), json.dumps(value))
     else:
-        yield path, value if isinstance(value, str) and "\n" in value else _shown(path, value)
+        text = value if isinstance(value, str) and "\n" in value else _shown(path, value)
+        yield path, _Fact(text, json.dumps(value))
 
 
 class CertificateFacts(NamedTuple):
@@ -164,7 +229,7 @@ def certificate_facts(pem: str) -> CertificateFacts:
 
 def _members(roster: Roster) -> Iterator[tuple[str, object]]:
     yield "cluster", f"{roster.cluster}, committee {roster.committee}"
-    yield "valid", f"{utc(roster.issued_at)} to {utc(roster.expires_at)} UTC"
+    yield "valid", _validity(roster)
     if roster.oldest_release:
         yield "oldest release", f"{roster.oldest_release}; older nodes stop working, and this cannot be undone"
         yield "cluster id", roster.cluster_id
@@ -174,18 +239,27 @@ def _members(roster: Roster) -> Iterator[tuple[str, object]]:
         yield f"fingerprint of {each.id}", each.identity.fingerprint
         yield f"encryption key of {each.id}", _sha256(each.hpke)
         yield f"witness keys of {each.id}", _sha256(each.witness_key.encode().encode())
-        yield f"TLS certificate of {each.id}", certificate_facts(each.tls_certificate).sha256
+        pem = each.tls_certificate
+        yield f"TLS certificate of {each.id}", _certificate(certificate_facts(pem).sha256, pem)
     for operator in roster.operators:
         yield f"operator {operator.name}", operator.identity.fingerprint
     yield "operators who must sign", roster.operator_threshold
-    for name, digest, _ in map(certificate_facts, roster.coordinator_tls):
-        yield f"coordinator certificate {digest}", name
+    texts: dict[CertificateFacts, str] = {}
+    for pem in roster.coordinator_tls:  # one certificate can be there in several forms
+        facts = certificate_facts(pem)
+        texts[facts] = texts.get(facts, "") + pem
+    for facts, pem in texts.items():
+        yield f"coordinator certificate {facts.sha256}", _certificate(facts.name, pem)
     if roster.log_key is not None:
         yield "ledger", f"{roster.log_key.origin}, keys {_sha256(roster.log_key.encode().encode())}"
     yield "ledger URL", roster.log_url or "none"
     for witness in roster.independent:
         yield f"witness {witness.name}", f"{witness.url}, {_sha256(jcs.dumps(witness.as_json()))}"
     yield "witnesses who must cosign", roster.witnesses_needed
+
+
+def _certificate(text: str, pem: str) -> _Fact:
+    return _Fact(text, f"PEM text with SHA-256 {_sha256(pem.encode())}", _SAME_CERTIFICATE)
 
 
 def _sha256(data: bytes) -> str:

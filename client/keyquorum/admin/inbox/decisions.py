@@ -303,6 +303,7 @@ class Inbox:
             if document.version > (last.version if last else 0) + _MAX_SKIP:
                 raise RefusedError(Reason.BULLETIN, f"{document.title} skips too many versions", next_step="Refuse it.")
             if document.kind == MEMBERS:
+                view.require_true_digests(read_members(document.body))
                 view.require_one_name_each(read_members(document.body))
             else:
                 kind = kind_named(document.kind)

@@ -176,6 +176,25 @@ class OperatorView:
                     "is a member already, remove it first.",
                 )
 
+    def require_true_digests(self, members: Mapping[str, str]) -> None:
+        """Raises :class:`RefusedError` (``DIGEST``) if this list has a known member's or request's words with another
+        digest. Words cover half of a digest, so such an entry looks right and admits no one."""
+        before = self.members()
+        # A request wins against the list in force, so that operators can repair a false entry.
+        known = {words_of(digest): digest for digest in (*before.values(), *self.register.requests)}
+        for name, digest in members.items():
+            if digest == before.get(name):
+                continue
+            expected = known.get(words_of(digest), digest)
+            if digest != expected:
+                raise RefusedError(
+                    Reason.DIGEST,
+                    f"this list has known words with another digest, so it would shut out {name}",
+                    expected=expected,
+                    actual=digest,
+                    next_step="Refuse it, and tell the other operators who has signed it.",
+                )
+
     def _has_seen_predecessor(self, document: Document, base: Document | None) -> bool:
         if base is not None and base.digest in (document.replaces, document.digest):
             return True
