@@ -19,7 +19,7 @@ from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.joining.documents import MEMBERS, Document, read_members
+from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, Document, read_members
 from keyquorum_core.joining.link import Link, pin_of
 from keyquorum_core.joining.pools import replicas_in
 from keyquorum_core.joining.register import Register, peek_item
@@ -37,6 +37,7 @@ __all__ = ["Board", "create_board"]
 
 _MAX_STRANGERS: Final = 256
 _MAX_REPLACED: Final = 64
+_MAX_PER_SIGNER: Final = 256
 _LISTED: Final = "list of members"
 _NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. You keep your words."
 
@@ -108,10 +109,15 @@ class Board:
         """Raises an error unless the item is on the board afterwards."""
         with self._lock:
             posted = peek_item(item)
-            stranger = isinstance(posted, JoinRequest)
-            # Requests get a quarter of the room, so that they cannot displace the operators' documents.
-            full = sum(map(len, self.items.values())) + len(item) > MAX_BOARD // (4 if stranger else 1)
-            if full or (stranger and len(self.register.requests) - len(self._tickets) >= _MAX_STRANGERS):
+            full = sum(map(len, self.items.values())) + len(item) > MAX_BOARD
+            if isinstance(posted, JoinRequest):
+                requests = self.register.requests.values()
+                # Requests get a quarter of the room, so that they cannot displace the operators' documents.
+                full |= sum(len(each.encode()) for each in requests) + len(item) > MAX_BOARD // 4
+                full |= len(requests) - len(self._tickets) >= _MAX_STRANGERS
+            else:
+                self._require_quota(posted)
+            if full:
                 raise RefusedError(
                     Reason.QUOTA,
                     "the coordinator's board is full",
@@ -175,6 +181,30 @@ class Board:
     def members(self) -> dict[str, str]:
         """The digest of each request that may have a certificate, by ``"ROLE NAME"``."""
         return dict(json.loads(self.memory.get("members") or "{}"))
+
+    def _require_quota(self, posted: Document) -> None:
+        """A proposal needs one signer with room. Otherwise one operator could fill the board against its removal."""
+        register, roster = self.register, self.register.authority
+        if roster is None:
+            return
+        known = (*register.chain, *register.accepted.values(), *register.proposals)
+        posted = posted.verified(register.deciding(posted), [each for each in known if each.digest == posted.digest])
+        signers = posted.signed_by(roster)
+        if not signers or not posted.missing(roster):  # the register drops a document without signers
+            return
+        room = max(MAX_BOARD // 2 // len(roster.operators), MAX_DOCUMENT) - len(posted.envelope)
+        others = [each for each in register.proposals if each.digest != posted.digest and each.missing(roster)]
+        # Refusals count separately, so that an operator who refuses a flood can still propose.
+        others = [each for each in others if (each.kind == REFUSAL) == (posted.kind == REFUSAL)]
+        for name in signers:
+            sizes = [len(each.envelope) for each in others if name in each.signed_by(roster)]
+            if len(sizes) < _MAX_PER_SIGNER and sum(sizes) <= room:
+                return
+        raise RefusedError(
+            Reason.QUOTA,
+            f"the board has no room for more documents of {', '.join(signers)}",
+            next_step="Have the waiting ones signed, wait until they expire, or let another operator propose this one.",
+        )
 
     def _list_in_force(self, newest: Document | None, decided: str) -> Document | None:
         noted = self.memory.get(_LISTED)

@@ -6,7 +6,6 @@ import os
 import threading
 import time
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
@@ -235,8 +234,7 @@ class Inbox:
             documents = (*known.chain, *known.proposals, *known.accepted.values())
             for item in (*(each.envelope for each in documents), *(each.encode() for each in known.admitted())):
                 if item not in member.shown:
-                    with suppress(StateError):
-                        member.board.post(item)
+                    self._restore(item)
             if not self.profile.exists():
                 known = update_profile(member, self.profile)
             view = OperatorView(known, self.request, self._decided, self._ask_custodians(known))
@@ -246,6 +244,14 @@ class Inbox:
 
     tray = view
     """The name of :meth:`view` in release 0.2."""
+
+    def _restore(self, item: bytes) -> None:
+        try:
+            self._member.board.post(item)
+        except KeyquorumError as error:
+            # An item that is outdated, or has no room, must not close the inbox.
+            if not isinstance(error, StateError) and error.reason is not Reason.QUOTA:
+                raise
 
     def _ask_custodians(self, known: Register) -> dict[str, Document] | None:
         """The ledger's newest changes. One command looks at the board many times, so an answer is kept briefly."""
