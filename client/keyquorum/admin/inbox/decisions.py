@@ -144,8 +144,8 @@ class Inbox:
             if item.kind == REQUEST:
                 return self._admit(view, digest, words)
             document = view.documents[digest]
-            newest = view.pending(document.slot)
-            if item.missing and newest and newest.rank > document.rank:
+            newest = view.superseded_by(document)
+            if item.missing and newest:
                 raise RefusedError(
                     Reason.ROLLBACK,
                     f"there is a newer proposal than this {document.title}",

@@ -72,6 +72,7 @@ class OperatorView:
         self.register = register
         self._identity = own.person[1]
         self._decided = decided
+        self._proposals: dict[str, list[Document]] = {}
         hidden = (each for each in (in_ledger or {}).values() if self.base(each.slot) is each)
         found = (*register.chain[-1:], *hidden, *register.accepted.values(), *register.proposals)
         # They are signed in this order. So a member that sees its admission finds the other documents in force.
@@ -236,8 +237,36 @@ class OperatorView:
 
     def pending(self, slot: str) -> Document | None:
         """The newest proposal for a slot that neither this operator nor all of its signers have refused."""
-        found = (each for each in self.register.proposals if each.slot == slot and self._decision(each) != "refused")
-        return max(found, key=lambda each: each.rank, default=None)
+        return next(iter(self.proposals(slot)), None)
+
+    def proposals(self, slot: str) -> list[Document]:
+        """The proposals for a slot that neither this operator nor all of their signers have refused, newest first."""
+        if slot not in self._proposals:
+            found = (each for each in self.register.proposals if each.slot == slot)
+            kept = [each for each in found if self._decision(each) != "refused"]
+            self._proposals[slot] = sorted(kept, key=lambda each: each.rank, reverse=True)
+        return self._proposals[slot]
+
+    def superseded_by(self, document: Document) -> Document | None:
+        """A newer proposal that this operator supports, or that all supporters of ``document`` do.
+
+        If any newer one counted, one operator could keep its own removal out of the inboxes."""
+        supporters = self._supporters(document)
+        for newer in self.proposals(document.slot):
+            if newer.rank <= document.rank:
+                break
+            if self._identity in newer.signers:
+                return newer
+            if supporters and supporters <= self._supporters(newer):
+                return newer
+        return None
+
+    def _supporters(self, document: Document) -> set[str]:
+        """The present operators who have signed a document, and have not refused it."""
+        roster = self.register.authority
+        if roster is None:
+            return set()
+        return set(document.signed_by(roster)) - self.register.refusals(document.digest).keys()
 
     def signed(self, slot: str) -> list[Document]:
         """The proposals for a slot that have this operator's signature."""
@@ -253,12 +282,12 @@ class OperatorView:
         register = self.register
         rosters = register.deciding(document)
         document = document.verified(rosters) if document in register.chain else document
-        missing, newest = document.missing(*rosters), self.pending(document.slot)
+        missing = document.missing(*rosters)
         may_sign = any(self._identity in each.operator_identities().values() for each in rosters)
         state = self._decision(document)
         if not missing:
             state = "complete"
-        elif state != "refused" and newest and newest.digest != document.digest:
+        elif state != "refused" and self.superseded_by(document):
             state = "superseded"
         elif state != "refused" and (self._identity in document.signers or not may_sign):
             state = "signed"

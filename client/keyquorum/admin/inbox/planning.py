@@ -91,18 +91,26 @@ def _earlier_bodies(view: OperatorView, declared: set[str]) -> Iterator[tuple[st
 def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool = False) -> list[Document]:
     needed = []
     for draft in drafts:
-        last, pending = view.base(draft.slot), view.pending(draft.slot)
-        if pending and pending.replaces != draft.replaces:
-            pending = None
+        last = view.base(draft.slot)
         # A version that is still on its way to the ledger can have a withheld successor too.
         matching = last if last and not (again and draft.cluster_id) and _serves_as(last, draft, now) else None
         if matching and (view.item(matching).missing or view.awaits_ledger(matching)):
             needed.append(matching)
         # The coordinator could enter a version that it has withheld. Only another change of this slot excludes that.
         elif not matching or (draft.cluster_id and _is_withheld(view.register.last(draft.slot), matching)):
-            joins = pending and _serves_as(pending, draft, now) and _has_planned_dates(pending, draft, view)
-            needed.append(pending if pending and joins else draft)
+            needed.append(_proposed_already(draft, view, now) or draft)
     return needed
+
+
+def _proposed_already(draft: Document, view: OperatorView, now: int) -> Document | None:
+    """An equal proposal that operators can sign. This operator's own comes first: it signs no second roster."""
+    own = view.signed(draft.slot)
+    for pending in sorted(view.proposals(draft.slot), key=lambda each: each not in own):
+        if pending.replaces != draft.replaces or view.superseded_by(pending):
+            continue
+        if _serves_as(pending, draft, now) and _has_planned_dates(pending, draft, view):
+            return pending
+    return None
 
 
 def _has_planned_dates(pending: Document, draft: Document, view: OperatorView) -> bool:
