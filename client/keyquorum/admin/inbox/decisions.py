@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from keyquorum.admin.inbox.custodians import as_operator, newest_changes, outcomes
 from keyquorum.admin.inbox.effects import Consequence
-from keyquorum.admin.inbox.items import REQUEST, Item, OperatorView, State
+from keyquorum.admin.inbox.items import MAX_SKIP, REQUEST, Item, OperatorView, State
 from keyquorum.admin.inbox.joining import key_file, update_profile
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
 __all__ = ["Inbox"]
 
 _DAY: Final = 86400
-_MAX_SKIP: Final = 1000
 _ASK_AGAIN_SECONDS: Final = 5
 _COLLECT_AGAIN_SECONDS: Final = 30
 
@@ -306,7 +305,7 @@ class Inbox:
                     expected=f"version {last.version + 1}",
                     next_step="Refuse it. Its author can make it again from the version in force.",
                 )
-            if document.version > (last.version if last else 0) + _MAX_SKIP:
+            if document.version > (last.version if last else 0) + MAX_SKIP:
                 raise RefusedError(Reason.BULLETIN, f"{document.title} skips too many versions", next_step="Refuse it.")
             if document.kind == MEMBERS:
                 view.require_true_digests(read_members(document.body))

@@ -17,10 +17,12 @@ from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_runtime.joining.differences import differences
 
-__all__ = ["REQUEST", "Item", "OperatorView"]
+__all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView"]
 
 State = Literal["waiting", "postponed", "refused", "signed", "superseded", "complete"]
 REQUEST: Final = "certificate-request"
+MAX_SKIP: Final = 1000
+"""An operator signs no bulletin that is more versions than this ahead of the one in force."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,8 +276,11 @@ class OperatorView:
 
     def next_version(self, slot: str) -> int:
         """A bulletin's next version. It also follows the proposals, so that they cannot replace it later."""
-        earlier = (self.register.last(slot), self.base(slot), self.pending(slot), *self.signed(slot))
-        return 1 + max((each.version for each in earlier if each), default=0)
+        last, base = (each.version if each else 0 for each in (self.register.last(slot), self.base(slot)))
+        # One operator could propose a version whose successor no one may sign.
+        proposed = [each.version for each in self.proposals(slot) if each.version < base + MAX_SKIP // 2]
+        signed = [min(each.version, base + MAX_SKIP - 1) for each in self.signed(slot)]
+        return 1 + max(last, base, *proposed, *signed)
 
     def item(self, document: Document) -> Item:
         """A document as this operator's inbox shows it."""

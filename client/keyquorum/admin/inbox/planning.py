@@ -104,9 +104,14 @@ def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool
 
 def _proposed_already(draft: Document, view: OperatorView, now: int) -> Document | None:
     """An equal proposal that operators can sign. This operator's own comes first: it signs no second roster."""
-    own = view.signed(draft.slot)
+    own, base = view.signed(draft.slot), view.base(draft.slot)
     for pending in sorted(view.proposals(draft.slot), key=lambda each: each not in own):
         if pending.replaces != draft.replaces or view.superseded_by(pending):
+            continue
+        # Another operator could propose this content with a version or a date that the inbox refuses.
+        if pending.version > draft.version or (base and pending.version <= base.version):
+            continue
+        if pending.issued_at > now + MAX_AHEAD:
             continue
         if _serves_as(pending, draft, now) and _has_planned_dates(pending, draft, view):
             return pending
