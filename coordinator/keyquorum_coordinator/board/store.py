@@ -111,6 +111,7 @@ class Board:
             posted = peek_item(item)
             full = sum(map(len, self.items.values())) + len(item) > MAX_BOARD
             if isinstance(posted, JoinRequest):
+                self._require_own_ticket(posted)
                 requests = self.register.requests.values()
                 # Requests get a quarter of the room, so that they cannot displace the operators' documents.
                 full |= sum(len(each.encode()) for each in requests) + len(item) > MAX_BOARD // 4
@@ -133,6 +134,8 @@ class Board:
                     if found.roster
                     else "Its admin must run `keyquorum-coordinator trust` with the first operator's words.",
                 )
+            if isinstance(posted, JoinRequest):  # the note outlasts `link --replace`, which removes the request
+                self.memory.note(**{f"ticket {posted.ticket}": posted.digest.encode()})
 
     def certify(self, caller: BoardPass) -> bytes:
         """Each request gets one certificate. So a stolen ticket cannot replace a certificate that was withdrawn."""
@@ -181,6 +184,18 @@ class Board:
     def members(self) -> dict[str, str]:
         """The digest of each request that may have a certificate, by ``"ROLE NAME"``."""
         return dict(json.loads(self.memory.get("members") or "{}"))
+
+    def _require_own_ticket(self, posted: JoinRequest) -> None:
+        """A ticket belongs to its first request. With a copy of the hash, its holder would get another certificate."""
+        holders = {each.digest for each in self.register.requests.values() if each.ticket == posted.ticket}
+        if noted := self.memory.get(f"ticket {posted.ticket}"):
+            holders.add(noted.decode())
+        if holders and posted.digest not in holders:
+            raise StateError(
+                Reason.EXISTS,
+                "another request has the ticket of this one",
+                next_step="Remove joining.db from your folder, and join again. You get new words.",
+            )
 
     def _require_quota(self, posted: Document) -> None:
         """A proposal needs one signer with room. Otherwise one operator could fill the board against its removal."""
