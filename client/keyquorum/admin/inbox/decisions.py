@@ -19,7 +19,7 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.files.profiles import find_profile
 from keyquorum_core.changes.agreement import Confirmation
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.crypto.signing import Identity, peek_payload, peek_type, sign
+from keyquorum_core.crypto.signing import Identity, PublicIdentity, peek_payload, peek_type, sign
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import (
     MAX_DOCUMENT,
@@ -36,12 +36,13 @@ from keyquorum_core.joining.words import parse_words
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
 from keyquorum_core.revocations import Revocations, check_dates
 from keyquorum_runtime.joining.member import Member
+from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.timestamps import utc
 
 if TYPE_CHECKING:
     from keyquorum.admin.inbox.holdings import Holdings
 
-__all__ = ["Inbox"]
+__all__ = ["Inbox", "remember_roster"]
 
 _DAY: Final = 86400
 _ASK_AGAIN_SECONDS: Final = 5
@@ -289,12 +290,7 @@ class Inbox:
         if document.kind == ROSTER:
             for other in view.signed(ROSTER):
                 if other.digest != document.digest and self._decided(other.digest) != "refused":
-                    raise RefusedError(
-                        Reason.ROSTER,
-                        f"you have signed another {other.title}, and others can still complete it",
-                        next_step="Make sure by telephone that no other operator signs it. Then run "
-                        f"`keyquorum sign {other.digest} --refuse REASON`.",
-                    )
+                    raise _second_roster(other)
         elif isinstance(document.content, Bulletin):
             last = view.base(document.slot)
             # The ledger would take it, but custodians would never use it.
@@ -363,6 +359,40 @@ class Inbox:
 
     def _key(self) -> Identity:
         return self._unlocked().identity
+
+
+def remember_roster(profile: Path, installed: bytes, envelope: bytes, signers: Iterable[PublicIdentity]) -> None:
+    """Tells the inbox of ``profile``, if it has one, that ``signers`` sign a successor of the roster ``installed``.
+
+    Call it before the envelope leaves the process. It needs no network. Raises :class:`RefusedError` (``ROSTER``) if
+    one of them has signed another roster of this version.
+    """
+    memory = JoiningStore(profile.parent)
+    if not memory.begun or memory.request.role != "operator":
+        return
+    document, known, identities = Document.peek(envelope), memory.learn(installed=installed), set(signers)
+    for other in (*known.chain, *known.proposals):
+        if other.title != document.title or other.digest == document.digest:
+            continue
+        if other in known.chain:
+            raise RefusedError(
+                Reason.ROSTER,
+                f"another {other.title} is complete already",
+                next_step="Run `keyquorum sign --all`, so that your profile follows it. Then repeat this command.",
+            )
+        if other.signers & identities and memory.get(f"decision {other.digest}") != b"refused":
+            raise _second_roster(other)
+    memory.learn([envelope])
+    memory.note(**{f"decision {document.digest}": b""})
+
+
+def _second_roster(other: Document) -> RefusedError:
+    return RefusedError(
+        Reason.ROSTER,
+        f"you have signed another {other.title}, and others can still complete it",
+        next_step="Make sure by telephone that no other operator signs it. Then run "
+        f"`keyquorum sign {other.digest} --refuse REASON`.",
+    )
 
 
 def _check_words(needed: dict[str, str], typed: str) -> None:

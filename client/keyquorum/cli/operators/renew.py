@@ -94,7 +94,7 @@ def renew(
         _tell("First", first, say)
         _compare(change, yes, say)
         file = roster or path.parent / f"roster-{pinned.roster.version + 1}.json"
-        signed = _sign(pinned, data, file, operator_key or (), ask)
+        signed = _sign(path, pinned, data, file, operator_key or (), ask)
         found["roster"] = {"version": signed.roster.version, "sha256": signed.roster.digest, "file": str(file)}
         found["missing_signatures"] = missing = missing_signatures(signed)
         if missing:
@@ -173,9 +173,10 @@ def _compare_again(change: Change, since: Roster, yes: bool, say: Callable[[str]
 
 
 def _sign(
-    pinned: Profile, card: bytes, file: Path, operator_key: Sequence[Path], ask: PassphraseSource
+    profile: Path, pinned: Profile, card: bytes, file: Path, operator_key: Sequence[Path], ask: PassphraseSource
 ) -> SignedRoster:
     """Writes the next roster to ``file``, with the signatures of these operators, and returns it."""
+    from keyquorum.admin.inbox.decisions import remember_roster
     from keyquorum.admin.renewal import next_roster
     from keyquorum.cluster.files.keyfiles import unlock
     from keyquorum_core.operators.roster import MAX_ROSTER
@@ -187,6 +188,7 @@ def _sign(
     signers += [unlock(path, "operator", None, ask) for path in operator_key]
     made = read_bytes(file, "next roster", 2 * MAX_ROSTER) if file.exists() else None
     signed = next_roster(pinned.roster, card, made, [each.identity for each in signers], int(time.time()))
+    remember_roster(profile, pinned.roster_envelope, signed.envelope, [each.identity.public for each in signers])
     if signed.envelope != made:
         replace_file(file, signed.envelope)
     return signed
