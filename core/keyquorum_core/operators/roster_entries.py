@@ -134,8 +134,13 @@ class RosterCustodian:
         return replace(self, address=address_for(self.id, address))
 
     def is_among(self, entries: Iterable[RosterCustodian]) -> bool:
-        """Whether one of ``entries`` differs from this one at most in its address."""
-        return any(each.id == self.id and each == self.moved(each.address) for each in entries)
+        """Whether one of ``entries`` differs from this one at most in its address, and in the line breaks of its PEM."""
+        text = self.tls_certificate.replace("\n", "")
+        return any(
+            each == replace(self, address=each.address, tls_certificate=each.tls_certificate)
+            for each in entries
+            if each.id == self.id and each.tls_certificate.replace("\n", "") == text
+        )
 
     def has_keys_of(self, other: RosterCustodian) -> bool:
         """Whether ``other`` is the same custodian. Their addresses may differ."""

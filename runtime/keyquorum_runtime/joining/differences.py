@@ -13,7 +13,6 @@ import re
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -80,12 +79,7 @@ def changes(before: Roster | None, after: Roster) -> list[str]:
 def names_keys_of(roster: Roster, request: JoinRequest) -> bool:
     """Whether the roster has exactly the keys of a custodian's, operator's or coordinator's request."""
     if request.role == "custodian":
-        own = request.custodian
-        return own.is_among(
-            replace(each, tls_certificate=own.tls_certificate)
-            for each in roster.custodians
-            if each.id == own.id and is_one_of(own.tls_certificate.encode(), [each.tls_certificate])
-        )
+        return request.custodian.is_among(roster.custodians)
     if request.role == "coordinator":
         log_key = roster.log_key.encode() if roster.log_key else ""
         return is_one_of(request.parts["certificate"], roster.coordinator_tls) and request.text("log_key") == log_key
