@@ -134,7 +134,7 @@ class RosterCustodian:
         return replace(self, address=address_for(self.id, address))
 
     def is_among(self, entries: Iterable[RosterCustodian]) -> bool:
-        """Whether one of ``entries`` differs from this one at most in its address, and in the line breaks of its PEM."""
+        """Whether one of ``entries`` differs from this one at most in its address and the line breaks of its PEM."""
         text = self.tls_certificate.replace("\n", "")
         return any(
             each == replace(self, address=each.address, tls_certificate=each.tls_certificate)
