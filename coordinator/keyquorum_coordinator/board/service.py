@@ -43,7 +43,7 @@ class _Service(rpc.BoardServicer):
         return answer
 
     async def Post(self, request: pb.PostToBoardRequest, context: Any) -> pb.PostToBoardResponse:
-        await self._checked(request.caller, context, lambda: self._board.post(request.item))
+        await self._checked(request.caller, context, lambda: self._board.post(request.item, request.caller.ticket))
         return pb.PostToBoardResponse()
 
     async def Certify(self, request: pb.BoardPass, context: Any) -> pb.BoardCertificate:

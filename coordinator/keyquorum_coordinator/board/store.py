@@ -105,13 +105,13 @@ class Board:
             if end <= time.time():
                 raise RefusedError(Reason.EXPIRED, f"the link expired at {utc(end)} UTC", next_step=_NEW_LINK)
 
-    def post(self, item: bytes) -> None:
-        """Raises an error unless the item is on the board afterwards."""
+    def post(self, item: bytes, ticket: bytes = b"") -> None:
+        """Raises an error unless the item is on the board afterwards. ``ticket`` is the caller's secret."""
         with self._lock:
             posted = peek_item(item)
             full = sum(map(len, self.items.values())) + len(item) > MAX_BOARD
             if isinstance(posted, JoinRequest):
-                self._require_own_ticket(posted)
+                self._require_own_ticket(posted, ticket)
                 requests = self.register.requests.values()
                 # Requests get a quarter of the room, so that they cannot displace the operators' documents.
                 full |= sum(len(each.encode()) for each in requests) + len(item) > MAX_BOARD // 4
@@ -185,8 +185,10 @@ class Board:
         """The digest of each request that may have a certificate, by ``"ROLE NAME"``."""
         return dict(json.loads(self.memory.get("members") or "{}"))
 
-    def _require_own_ticket(self, posted: JoinRequest) -> None:
-        """A ticket belongs to its first request. With a copy of the hash, its holder would get another certificate."""
+    def _require_own_ticket(self, posted: JoinRequest, ticket: bytes) -> None:
+        """Only its holder may use a ticket again. A copy of the hash would keep the holder from its certificate."""
+        if hashlib.sha256(ticket).hexdigest() == posted.ticket:  # its holder may correct an address
+            return
         holders = {each.digest for each in self.register.requests.values() if each.ticket == posted.ticket}
         if noted := self.memory.get(f"ticket {posted.ticket}"):
             holders.add(noted.decode())
