@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from typing import Final
 
 import grpc.aio
@@ -233,6 +233,14 @@ class Contents:
                     return row
         _log.error("ledger.content_missing", digest=digest)
         return None
+
+    async def candidates(self, digest: str) -> AsyncGenerator[bytes]:
+        """The envelopes of one change: a stored one, and then each custodian's. Their signatures are NOT VERIFIED."""
+        if (row := await self.stored(digest)) is not None:
+            yield row.content
+        for link in self._fanout.links.values():
+            if link.connected and (row := await self._fetch(digest, link, of_leaf=False)) is not None:
+                yield row.content
 
     async def find_lost(self, leaves: Iterable[bytes]) -> None:
         """Fetch the contents of recovered leaves. Teams, heirs and requests for approvals are unknown without them."""

@@ -1,0 +1,107 @@
+"""Every custodian has lost an epoch, and the coordinator has no row for it. The cluster returns to service."""
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+from sqlalchemy import delete, update
+
+from keyquorum_coordinator.ceremonies import lost_epochs
+from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_coordinator.storage.database import KeyRow
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.crypto.signing import Identity, sign_many
+from keyquorum_core.errors import Reason
+from keyquorum_core.operators.roster import RELEASE
+from keyquorum_custodian.drills.faults import faults_of
+from keyquorum_custodian.server.calls import description
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster, older  # noqa: F401
+
+
+@pytest.fixture
+async def scene(older):  # noqa: F811
+    await next_roster(older, oldest_release=RELEASE)
+    await older.generate("bird", policy=KeyPolicy(canary=True))
+    return older
+
+
+def lose(scene):
+    for node in scene.committee.nodes.values():
+        faults_of(node).inject("ab" * 16, "bird", "lost", seconds=1)
+
+
+async def execute(scene, statement):
+    await scene.running.server.database.write(lambda session: session.execute(statement))
+
+
+async def forget(scene):
+    await execute(scene, delete(KeyRow).filter_by(key_id="bird"))
+
+
+async def approved(scene, call):
+    task = asyncio.create_task(call)
+    async with asyncio.timeout(30):
+        while not task.done():
+            scene.approve()
+            await asyncio.wait([task], timeout=0.1)
+    return task.result()
+
+
+async def states(client):
+    return [(each.epoch, each.state) for each in await client.key_epochs("bird")]
+
+
+@pytest.mark.parametrize("renew", [True, False])
+async def test_the_keys_are_listed_again_and_operators_mend_the_key(scene, renew):
+    lose(scene)
+    await forget(scene)
+    async with connect(scene) as client:
+        await fails(Reason.NO_QUORUM, client.keys())
+        await scene.running.server.tending.look()
+        assert [each.key_id for each in await client.keys()] == ["bird", "key-1"]
+        if renew:
+            await approved(scene, client.key_rotate("bird", renew=True))
+            assert await states(client) == [(2, "active"), (1, "retired")]
+        await approved(scene, client.key_destroy("bird", 1))
+        assert (await states(client))[-1] == (1, "destroyed")
+        assert len(await client.keys()) == 2
+
+
+@pytest.mark.parametrize("copy", ["missing", "false"])
+async def test_an_earlier_epoch_is_learned_without_a_valid_stored_certificate(scene, copy):
+    server = scene.running.server
+    real = await server.ceremonies.key("bird")
+    lose(scene)
+    await approved(scene, scene.run(await scene.plan(Kind.GENERATE, "bird")))
+    await execute(scene, delete(KeyRow).filter_by(key_id="bird", epoch=1))
+    false = sign_many([Identity.generate()], CERTIFICATE_TYPE, peek_certificate(real.certificate).to_payload())
+    damage = delete(ChangeRow) if copy == "missing" else update(ChangeRow).values(content=false)
+    await execute(scene, damage.filter_by(digest=real.certificate_sha256))
+    await server.tending.look()
+    async with connect(scene) as client:
+        assert await states(client) == [(2, "active"), (1, "retired")]
+
+
+async def test_one_custodian_neither_hides_nor_invents_a_lost_epoch(scene, monkeypatch):
+    server, honest = scene.running.server, description._lacking
+    liar = scene.committee.nodes[scene.committee.ids[0]]
+    monkeypatch.setattr(description, "_lacking", lambda node: ["ghost/1", "bad"] if node is liar else honest(node))
+    lose(scene)
+    assert await lost_epochs.LostEpochs(server.fanout, server.changes).find(()) == {"bird": {1}}
+
+
+async def test_an_idle_coordinator_asks_seldom_and_gets_no_list_twice(scene, monkeypatch):
+    tending, read = scene.running.server.tending, Mock(wraps=lost_epochs._read_lacking)
+    ask = Mock(wraps=scene.running.server.changes.ask)
+    await tending.look()
+    monkeypatch.setattr(lost_epochs, "_read_lacking", read)
+    monkeypatch.setattr(scene.running.server.changes, "ask", ask)
+    await tending.look()
+    assert not ask.called
+    tending._next_search = 0
+    await tending.look()
+    assert (ask.call_count, read.call_count) == (1, 0)
+    assert ask.call_args.args[0].known_lists
