@@ -133,8 +133,8 @@ class Reader:
             return
         self._witness.require_quiet()
         self.require_complete()
-        # The coordinator could cut this custodian off, and use what it believed months ago.
-        self._witness.vouchers.require(now)
+        # The coordinator could cut this custodian off, and use what it believed months ago. Clocks can be set back.
+        self._witness.vouchers.require(max(now, self._keystore.highest_time()))
 
     def follow(self, tail: Tail, size: int, root: bytes) -> None:
         """Read the leaves that end the accepted tree with this size and root. Raises ``LEDGER_PROOF``, ``STORAGE``."""
