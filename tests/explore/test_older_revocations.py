@@ -9,7 +9,7 @@ from itertools import permutations
 
 import pytest
 
-from keyquorum_core.changes import standing
+from keyquorum_core.changes import operators_lists
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -67,7 +67,7 @@ DEFENCES = {
     "a new custodian waits": (OlderList, "require_known", lambda _: None),
     "a backup's list proves nothing": (Bulletins, "is_by_hand", Bulletins.is_own),
     "a return without testimonies proves nothing": (RestoreState, "unheard", ()),
-    "a list keeps the entries of the one before it": (standing, "check_follows", lambda *_: None),
+    "a list keeps the entries of the one before it": (operators_lists, "check_follows", lambda *_: None),
 }
 
 

@@ -96,7 +96,7 @@ def test_numbers_are_skipped_by_a_few_only(tmp_path):
     with open_committee(tmp_path, 3, HOURLY) as (committee, clock):
         clock.now += 3600
         before = committee.nodes["ch-1"].epochs.active("key-1", 1).certificate_digest
-        for number, allowed in ((1002, False), (2**53 - 1, False), (1001, True)):
+        for number, allowed in ((252, False), (2**53 - 1, False), (251, True)):
             plan = committee.plan(
                 "key-1", number, kind="rotate", certificate=before, policy=HOURLY, ordered_by=OrderedBy.POLICY
             )

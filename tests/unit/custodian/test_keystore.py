@@ -245,7 +245,7 @@ def test_a_full_disk_is_a_typed_error_and_loses_nothing(tmp_path: Path) -> None:
     (pages,) = store._db.execute("PRAGMA page_count").fetchone()
     store._db.execute(f"PRAGMA max_page_count = {pages}")
     with pytest.raises(UnavailableError) as caught, store.transaction():
-        store.replace_parts_by_seeds(ROW, {index: os.urandom(32) for index in range(1, 200)})
+        store.insert_seeds("ab" * 16, ROW.key_id, 2, {index: os.urandom(32) for index in range(1, 200)})
     assert caught.value.reason is Reason.STORAGE
     assert caught.value.next_step
     with pytest.raises(UnavailableError) as caught:
