@@ -179,8 +179,9 @@ class JobMethods:
         subjects, settings = await apart.plan(
             connection, owner, record, order.settings, order.report, provenance=bool(order.provenance)
         )
+        is_confirmed = True
         if owner.delegate is not None:
-            root, settings = await seal_for_team(self._session, record, settings)
+            root, settings, is_confirmed = await seal_for_team(self._session, record, settings)
             owner = await self._session.unlocked("owner")  # with a workload's present token
         prepared = await asyncio.to_thread(
             prepare,
@@ -202,10 +203,13 @@ class JobMethods:
             request.sealed_name = seal_name(order.name, owner.identity, job)
         try:
             with Span("client", "submit", job, label=ROOT), connection.waiting(prepared.manifest.not_after):
-                return await self._hand_in(request, prepared, apart, record, order.report, root, epoch)
+                made = await self._hand_in(request, prepared, apart, record, order.report, root, epoch)
         except KeyquorumError as error:
             error.details.setdefault("job", job)
             raise
+        if is_confirmed:
+            return made
+        return replace(made, confirmed=False, doubt="too few custodians have signed the same sealing key")
 
     async def submit_array(
         self, folder: str | os.PathLike[str], array: str | Iterable[int], **options: Any

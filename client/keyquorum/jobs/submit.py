@@ -128,13 +128,13 @@ def prepare(
     )
 
 
-async def seal_for_team(session: Session, record: KeyRecord, settings: JobSettings) -> tuple[bytes, JobSettings]:
-    """A new key for a delegate's job, and the settings with that key sealed to the quorum. The key is SECRET."""
+async def seal_for_team(session: Session, record: KeyRecord, settings: JobSettings) -> tuple[bytes, JobSettings, bool]:
+    """A SECRET key for a delegate's job, the settings with it sealed, and whether the sealing key is confirmed."""
     to, owner = await sealing_key_of(session, record), await session.unlocked("owner")
     labels = settings.classification, settings.export_control, settings.regions
     about, root = describe(to, owner, owner.identity.public.fingerprint, *labels), secrets.token_bytes(32)
     header = await asyncio.to_thread(make_header, replace(about, layout="job"), root, to, owner.identity)
-    return root, replace(settings, options=replace(settings.options, sealed_key=header.encoded))
+    return root, replace(settings, options=replace(settings.options, sealed_key=header.encoded)), to.confirmed
 
 
 def _check_window(start: int, end: int, now: int) -> None:

@@ -46,7 +46,8 @@ def open_parts(epoch: HeldEpoch, header: DataSetHeader, computed: Computed | Non
 
 
 def end_date(epoch: HeldEpoch, now: int) -> int:
-    """Until when data may be sealed to an epoch: its policy keeps it that long even if it is retired now.
+    """Until when data may be sealed to an epoch: its policy keeps it that long even if it is retired now,
+    unless it keeps epochs for less than an hour.
 
     Raises ``KEY_STATE`` for a retired epoch, whose seeds may have been replaced for a reason.
     """

@@ -175,3 +175,10 @@ def test_withheld_certificates_take_room_too(c, monkeypatch):
     for key in ("first", "second"):
         by_one(Make(c, c.plan(key))).confirm()
     refused(Reason.QUOTA, by_one(Make(c, c.plan("third"))).propose)
+
+
+def test_a_clock_that_is_set_back_makes_no_old_view_current(c):
+    node, now = c.nodes["ch-1"], int(c.clock())
+    node.reader.require_current(now)
+    node.keystore.save_highest_time(now + 3 * 86400)
+    refused(Reason.LEDGER_UNWITNESSED, node.reader.require_current, now)

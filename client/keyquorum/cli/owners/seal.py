@@ -55,15 +55,6 @@ def export(
         output.line(f"wrote {out}: key {found.key_id} epoch {found.epoch}, signed by {', '.join(found.signers)}")
         output.line(f"ends         {output.when(found.not_after)}")
         output.line(f"fingerprint  {read_aloud(found.fingerprint)}")
-    _warn(found)
-
-
-def _warn(key: SealingKey) -> None:
-    if not key.confirmed:
-        output.note(
-            "warning: this sealing key is not confirmed, because custodians were missing. If others lied, data cannot "
-            "be opened without them. Keep the originals, or export the key again when all custodians answer."
-        )
 
 
 def offline(
@@ -71,7 +62,7 @@ def offline(
 ) -> tuple[SealingKey, Path]:
     """The verified sealing key and the owner's key file. A profile supplies what the options leave out."""
     from keyquorum.cluster.profile import load_profile
-    from keyquorum.data.sealed.sealing import read_sealing_key
+    from keyquorum.data.sealed.sealing import read_sealing_key, warn_if_unconfirmed
 
     loaded = None if profile is None else load_profile(profile)
     if loaded is not None:
@@ -92,7 +83,7 @@ def offline(
             key.require_roster(loaded.roster, loaded.earlier)
         else:
             output.note(f"Before you send the output, compare the roster's fingerprint: {read_aloud(key.fingerprint)}")
-    _warn(key)
+    warn_if_unconfirmed(key)
     return key, identity
 
 

@@ -33,7 +33,11 @@ _LOG = logging.getLogger("keyquorum")
 
 async def fetch_sealing_key(session: Session, key_id: str, epoch: int | None = None) -> SealingKey:
     """As :func:`sealing_key_of`, for the epoch with this number, by default the newest."""
-    return await sealing_key_of(session, await session.key(key_id, epoch))
+    from keyquorum.data.sealed.sealing import warn_if_unconfirmed
+
+    found = await sealing_key_of(session, await session.key(key_id, epoch))
+    warn_if_unconfirmed(found)
+    return found
 
 
 async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:

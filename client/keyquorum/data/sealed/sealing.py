@@ -46,7 +46,7 @@ from keyquorum_core.job.artifact import KEY_BYTES, plaintext_size
 from keyquorum_runtime.disk.atomic import publish, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Sealer", "describe", "load_sealing_key", "read_sealing_key", "seal"]
+__all__ = ["Sealer", "describe", "load_sealing_key", "read_sealing_key", "seal", "warn_if_unconfirmed"]
 
 _LOG = logging.getLogger("keyquorum")
 _AHEAD: Final = 3  # blocks that other threads hash and write while the next one is encrypted
@@ -102,7 +102,18 @@ def load_sealing_key(to: str | os.PathLike[str] | SealingKey, fingerprint: str |
             _unpinned(key, "this fingerprint covers only the operators, and not the custodians' present keys")
     elif key is not to:
         _unpinned(key, f"no fingerprint was given for {to}")
+    if key is not to:
+        warn_if_unconfirmed(key)
     return key
+
+
+def warn_if_unconfirmed(key: SealingKey) -> None:
+    """Sealed data does not record this, so a later check cannot tell."""
+    if not key.confirmed:
+        _LOG.warning(
+            "warning: this sealing key is not confirmed, because custodians were missing or disagree. If some lied,"
+            " data cannot be opened without them. Keep the originals, or seal again when all custodians have signed."
+        )
 
 
 def _unpinned(key: SealingKey, why: str) -> None:

@@ -32,6 +32,9 @@ class DataSetCalls:
         node.gate.require_roster()  # the next one could remove a holder of its seeds
         node.restore_state.require_served(request.key_id, request.epoch)
         epoch = node.epochs.active(request.key_id, request.epoch)
+        # Its file would have the right fingerprint, and the coordinator may erase a canary at any time.
+        if epoch.policy.canary:
+            raise RefusedError(Reason.CANARY, "no data can be sealed to a canary key", next_step="Use another key.")
         not_after = end_date(epoch, int(node.clock()))
         # Whoever seals with a fingerprint asks no one which epoch is the newest.
         node.older_epochs.require_confirmed(epoch)
