@@ -141,7 +141,8 @@ class Rights:
             raise _revoked(what, owner)
         # A kept change has no place in this log, so it counts as an earlier one.
         if self._changes.at(topic.tag, joined) or self._changes.kept(topic.tag, self._changes.decided_size):
-            message = f"{what} was not passed on: another identity of {owner} used the name {topic.name}"
+            name = topic.name.removeprefix(f"{owner}/")
+            message = f"{what} was not passed on: another identity of {owner} used the name {name}"
             step = f"Ask {owner} to create it again, or to revoke it."
             # With this target, the status shows a fault: perhaps no one has meant to end it.
             raise RefusedError(Reason.REVOKED, message, next_step=step, details={"target": "transfer"})
