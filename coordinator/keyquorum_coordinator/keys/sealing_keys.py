@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import grpc.aio
 from sqlalchemy import delete, select, tuple_
@@ -19,6 +19,7 @@ from keyquorum_coordinator.storage.database import Database, KeyRow
 from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
 from keyquorum_core.datasets.sealing_key import Endorsement, SealingKey, assemble
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
@@ -31,6 +32,16 @@ _MOST_SETTLES = 5
 _KEY_BYTES = 4096  # more than a public key of any suite
 
 _log = logger()
+
+
+def _disputed(quorum: Quorum, answers: Mapping[str, pb.EndorseResponse]) -> list[str]:
+    """The holders of the first seed that has several public keys. The minority among them can be the honest one."""
+    offered: dict[int, bytes] = {}
+    for name, answer in answers.items():
+        for index, public in zip(quorum.indices_of(name), answer.public_keys, strict=False):
+            if offered.setdefault(index, public) != public:
+                return sorted(quorum.holders(index))
+    return []
 
 
 class SealingKeys:
@@ -76,6 +87,8 @@ class SealingKeys:
             name: pb.EndorseResponse.FromString(data) for name, data in (await self._database.write(store)).items()
         }
         offers = {name: (each.endorsement, each.public_keys) for name, each in stored.items()}
+        if disputed := _disputed(self._fanout.quorum, fresh):
+            _log.warning("sealing_key.disputed", key=key_id, epoch=epoch, holders=", ".join(disputed))
         try:
             return await asyncio.to_thread(assemble, self._roster_envelope, key_id, epoch, offers, int(self._clock()))
         except KeyquorumError as error:

@@ -22,7 +22,7 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import Cluster, CustodianId, JsonRecord, KeyId, Sha256, Time, integer
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import H, transcript, u64be
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster, open_signed_roster, operators_file, peek_roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
@@ -212,6 +212,18 @@ class SealingKey:
                 expected=f"a time before {moment(self.not_after)}",
                 actual=moment(now),
                 next_step=f"Ask for a new file: keyquorum key export {self.key_id} --out FILE",
+            )
+
+    def require_confirmed(self) -> None:
+        """Raises :class:`UnavailableError` (``NO_QUORUM``) if data that is sealed to this key might never open."""
+        if not self.confirmed:
+            missing = ", ".join(each.id for each in self.roster.custodians if each.id not in self.signers)
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"the sealing key of epoch {self.epoch} is not confirmed, so data might never open",
+                actual=f"signatures of {', '.join(self.signers)}, but not of {missing}",
+                next_step="Get the key again when all custodians answer. If they do, some may be lying: tell the"
+                " operators.",
             )
 
     def require_fingerprint(self, fingerprint: str) -> None:

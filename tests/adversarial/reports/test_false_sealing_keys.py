@@ -1,13 +1,14 @@
-"""No one seals to a false key without a warning, or to a canary. The rule is "3 of 5"."""
+"""No one seals data to a false key, or to a canary. The rule is "3 of 5"."""
 
 import io
 import logging
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 import keyquorum.aio
 from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.keys import sealing_keys
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -64,15 +65,24 @@ def warnings(caplog):
     return [r.getMessage() for r in caplog.records if r.name == "keyquorum" and r.levelno >= logging.WARNING]
 
 
-@pytest.mark.parametrize("lie", [False, True])
-async def test_the_library_warns_of_an_unconfirmed_key(scene, monkeypatch, tmp_path, caplog, lie):
-    if lie:
-        two_lie(scene, monkeypatch)
+async def test_a_confirmed_key_gives_no_warning(scene, tmp_path, caplog):
+    async with connect(scene) as client:
+        assert seal(scene, tmp_path, await client.key_export("key-1")).exists()
+    assert not warnings(caplog)
+
+
+async def test_no_data_is_sealed_to_a_key_of_two_liars(scene, monkeypatch, tmp_path, caplog):
+    two_lie(scene, monkeypatch)
+    monkeypatch.setattr(sealing_keys, "_log", log := Mock())
     async with connect(scene) as client:
         key = await client.key_export("key-1")
-        assert key.confirmed is not lie
+    assert "is not confirmed" in warnings(caplog)[0]
+    holders = scene.committee.quorum.holders(0)
+    log.warning.assert_any_call("sealing_key.disputed", key="key-1", epoch=1, holders=", ".join(sorted(holders)))
+    with pytest.raises(KeyquorumError, match=f"but not of {holders[-1]}") as caught:
         seal(scene, tmp_path, key)
-    assert sum("is not confirmed" in each for each in warnings(caplog)) == (2 if lie else 0)
+    assert caught.value.reason is Reason.NO_QUORUM
+    assert not list(tmp_path.glob("*data.kqs*"))
 
 
 async def test_a_members_job_is_not_called_confirmed(scene, monkeypatch, tmp_path):

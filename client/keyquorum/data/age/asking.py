@@ -14,7 +14,6 @@ from keyquorum.data.formats.epochs import kept_epoch
 from keyquorum.data.notices import notify
 from keyquorum.data.sealed.opening import open_header, sealing_key_of
 from keyquorum_core.datasets.header import sign_header
-from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import REGISTER
 
 __all__ = ["make_recipient", "open_stanza"]
@@ -33,14 +32,7 @@ async def make_recipient(
     owner, newest = await session.unlocked("owner"), await kept_epoch(session, key_id, None)
     await session.check_usable(newest)
     key = await sealing_key_of(session, newest)
-    # Custodians that lied could be needed to open every file.
-    if not key.confirmed:
-        raise UnavailableError(
-            Reason.NO_QUORUM,
-            f"the sealing key of epoch {key.epoch} is not confirmed",
-            actual=f"signatures of {', '.join(key.signers)}",
-            next_step="Try again when all custodians answer.",
-        )
+    key.require_confirmed()
     labels = classification, export_control
     file = RecipientFile(FILE_TYPE, owner.name, owner.owner_identity, *labels, end or key.not_after, key.encoded)
     # No one asks the custodians while encrypting. So prove now that they open such files.

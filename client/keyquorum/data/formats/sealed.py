@@ -18,7 +18,7 @@ from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable
 from keyquorum_core.encoding.streams import Source
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
@@ -108,12 +108,7 @@ async def sealing_key(session: Session, epoch: KeyRecord) -> SealingKey | None:
         return None
     try:
         to = await opening.sealing_key_of(session, epoch)
-        if not to.confirmed:
-            raise UnavailableError(
-                Reason.NO_QUORUM,
-                f"the sealing key of epoch {epoch.epoch} is not confirmed",
-                actual=f"signatures of {', '.join(to.signers)}",
-            )
+        to.require_confirmed()
     except KeyquorumError as error:
         if not session.profile.roster.cluster_id:  # nodes of release 0.1 have no sealing keys
             return None

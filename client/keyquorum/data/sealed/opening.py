@@ -19,7 +19,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.datasets.sealing_key import SealingKey
-from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
@@ -148,13 +148,7 @@ async def rewrap_header(
     await require_sealer(session, header.description)
     await warn_if_recoverable(session, header.key_id, header.epoch, epoch)
     to = await sealing_key_of(session, target)
-    if not to.confirmed:
-        raise UnavailableError(
-            Reason.NO_QUORUM,
-            f"the sealing key of epoch {epoch} is not confirmed, so the data stays under epoch {header.epoch}",
-            actual=f"signatures of {', '.join(to.signers)}",
-            next_step="Try again when the other custodians answer.",
-        )
+    to.require_confirmed()
     key = await open_header(session, header, progress)
     await asyncio.to_thread(check_key, key)
     return await asyncio.to_thread(make_header, header.description, key, to, (await session.unlocked("owner")).identity)

@@ -78,11 +78,13 @@ def seal(
     ``source`` and ``out`` are paths, the same call continues interrupted work. With ``team``, the public key
     file of an owner that lets you store data, the data is that owner's.
 
-    Raises ``EXPIRED`` or ``UNKNOWN_OPERATOR`` for ``to``, ``BUNDLE`` for a link out of the folder, ``DIGEST`` if the
-    source changes, ``EXISTS`` and ``STORAGE``.
+    Raises ``EXPIRED`` or ``UNKNOWN_OPERATOR`` for ``to``, and ``NO_QUORUM`` if it is not confirmed. Raises ``BUNDLE``
+    for a link out of the folder, ``DIGEST`` if the source changes, ``EXISTS`` and ``STORAGE``.
     """
     key = load_sealing_key(to, operators if fingerprint is None else fingerprint)
     key.require_current(int(time.time()))
+    if key.roster.cluster_id:  # release 0.2 accepted such keys, and its clusters can have custodians that never sign
+        key.require_confirmed()
     owner = unlock(Path(identity), "owner", None, passphrase)
     if team is not None:
         public = read_public_keys(Path(team))
@@ -108,11 +110,13 @@ def load_sealing_key(to: str | os.PathLike[str] | SealingKey, fingerprint: str |
 
 
 def warn_if_unconfirmed(key: SealingKey) -> None:
-    """Sealed data does not record this, so a later check cannot tell."""
+    """Says what can go wrong with a key that is not confirmed."""
     if not key.confirmed:
         _LOG.warning(
-            "warning: this sealing key is not confirmed, because custodians were missing or disagree. If some lied,"
-            " data cannot be opened without them. Keep the originals, or seal again when all custodians have signed."
+            "warning: this sealing key is not confirmed, because custodians were missing or disagree. %s",
+            "Data cannot be sealed to it. If some lied, a job or service gets no key."
+            if key.roster.cluster_id
+            else "If some lied, data cannot be opened without them. Keep the originals, or seal again later.",
         )
 
 
