@@ -8,6 +8,7 @@
 - ``rebuild``: *repair* and *replace*
 - ``destroy``: *destroy*
 - ``scheduled_plans``: plans that a key's own policy orders
+- ``learning``: adds the epochs that the database lacks
 - ``lost_epochs``: finds the epochs that only the ledger still has
 - ``maintenance``: due rotations, repairs and erasures
 - ``rejoin``: carries messages for a restored custodian

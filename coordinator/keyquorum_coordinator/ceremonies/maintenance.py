@@ -17,21 +17,17 @@ import grpc.aio
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
+from keyquorum_coordinator.ceremonies.learning import Learning
 from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch, Spared, nothing_spared
 from keyquorum_coordinator.ceremonies.rejoin import Vouching
 from keyquorum_coordinator.ceremonies.scheduled_plans import Certified, policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.notices import Notices
 from keyquorum_coordinator.jobs.stored.states import FINAL
-from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.storage.database import Database, JobRow, KeyRow, StaleRow
-from keyquorum_coordinator.storage.rosters import older_rosters
-from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
@@ -40,7 +36,6 @@ __all__ = ["Tending"]
 _FIRST_PAUSE = 30.0
 _LONGEST_PAUSE = 3600.0
 _ACTIVATE_TIMEOUT = 30.0
-_SEARCH_PAUSE = 60.0  # between searches for lost epochs
 _MAX_WAITING = 16  # ceremonies of one kind
 
 _log = logger()
@@ -72,8 +67,7 @@ class Tending:
         self._kept: set[tuple[str, int]] = set()
         """Epochs that are kept because owners depend on them. Each was logged."""
         self._vouching = Vouching(fanout, self._now)
-        self._lost = None if ceremonies.changes is None else LostEpochs(fanout, ceremonies.changes)
-        self._next_search = 0.0
+        self._learning = Learning(database, fanout, ceremonies, self._now, self._attempt)
         self._wake = asyncio.Event()
         self._certificates: dict[str, Certified] = {}
         self._active: dict[tuple[str, int], float] = {}
@@ -106,7 +100,7 @@ class Tending:
         """Do one round: first update the list of epochs, then start what is due."""
         for name in self._vouching.waiting():
             await self._attempt(("restored", name), partial(self._vouch, name))
-        epochs = await self._learn()
+        epochs = await self._learning.learn()
         relayed = not self._fanout.roster.cluster_id  # otherwise custodians read notices in the ledger
         connected = [link for link in self._fanout.links.values() if link.connected and relayed]
         await asyncio.gather(
@@ -283,75 +277,6 @@ class Tending:
                     session.merge(StaleRow(key_id=key_id, epoch=number, custodian=name, since=now, cause=cause))
 
         await self._database.write(work)
-
-    # -- what is known ------------------------------------------------------------------------------------------------
-
-    async def _learn(self) -> Sequence[KeyEpoch]:
-        """Find epochs of the custodians or the ledger that this coordinator lacks. Returns all that it then knows."""
-        epochs = await self._ceremonies.keys()
-        known = {(each.key_id, each.epoch) for each in epochs}
-        described = {key for link in self._fanout.links.values() for key in link.keys}
-        for key_id, number in sorted(described - known):
-            await self._attempt(("learn", key_id, number), partial(self._learn_one, key_id, number))
-        found_lost = await self._search(known)
-        return await self._ceremonies.keys() if found_lost or described - known else epochs
-
-    async def _search(self, known: set[tuple[str, int]]) -> bool:
-        """Learn the epochs that only the ledger has, if a search is due. Returns whether there were any."""
-        if self._lost is None or not self._fanout.roster.cluster_id or time.monotonic() < self._next_search:
-            return False
-        if not self._fanout.quorum.is_qualified([link.id for link in self._fanout.links.values() if link.connected]):
-            return False
-        found = await self._lost.find(known)
-        if found is None:
-            return False
-        self._next_search = time.monotonic() + _SEARCH_PAUSE
-        for key_id, numbers in sorted(found.items()):
-            await self._attempt(("lost", key_id), partial(self._learn_lost, self._lost, key_id, numbers))
-        return bool(found)
-
-    async def _learn_lost(self, lost: LostEpochs, key_id: str, numbers: set[int]) -> None:
-        async for envelope in lost.certificates(key_id, numbers):
-            await self._store(envelope)
-
-    async def _learn_one(self, key_id: str, number: int) -> None:
-        rosters = [self._fanout.roster, *await self._database.read(self._older)]
-        await self._store(await fetch_certificate(self._fanout.links, rosters, key_id, number))
-
-    async def _store(self, envelope: bytes) -> None:
-        """Add the epoch of a verified certificate."""
-        plan = peek_certificate(envelope).plan
-        key_id, number, now = plan.key_id, plan.epoch, self._now()
-
-        def work(session: Session) -> None:
-            stored = session.get(KeyRow, (key_id, number))
-            if stored is not None and stored.state == "destroyed":  # while the certificate was on its way
-                return
-            later = session.scalars(
-                select(KeyRow).where(KeyRow.key_id == key_id, KeyRow.epoch > number).order_by(KeyRow.epoch)
-            ).first()
-            session.merge(
-                KeyRow(
-                    key_id=key_id,
-                    epoch=number,
-                    state="active" if later is None else "retired",
-                    certificate=envelope,
-                    ceremony_id=plan.ceremony_id,
-                    created_at=plan.created_at,
-                    retired_at=None if later is None else now,
-                )
-            )
-            for earlier in session.scalars(
-                select(KeyRow).where(KeyRow.key_id == key_id, KeyRow.epoch < number, KeyRow.state == "active")
-            ):
-                earlier.state, earlier.retired_at = "retired", now
-
-        await self._database.write(work)
-        _log.info("key.found", key=key_id, epoch=number)
-
-    def _older(self, session: Session) -> list[Roster]:
-        envelopes = older_rosters(session, self._fanout.roster)
-        return [peek_roster(each) for each in envelopes]
 
     # -- patience -----------------------------------------------------------------------------------------------------
 

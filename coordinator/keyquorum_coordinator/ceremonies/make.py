@@ -174,7 +174,9 @@ class Making(Driver):
             if self.roster.cluster_id:
                 self.acted_on = activated
                 async with self.precedence.step():
-                    await self.decide(certificate, "the key has a newer epoch, or the cluster a newer roster")
+                    await self.decide(
+                        certificate, "it was cancelled, the key has a newer epoch, or the roster has changed"
+                    )
             return await self.ask(
                 Step.ACTIVATE, signers, activate, enough=self.plan.quorum.is_qualified, yields=not first
             )

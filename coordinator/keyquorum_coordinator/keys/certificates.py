@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 import grpc.aio
 
@@ -33,21 +34,29 @@ async def fetch_certificate(
     here. The result is then the envelope that most custodians send."""
     request = pb.GetCertificateRequest(key_id=key_id, epoch=epoch)
     unverified: Counter[bytes] = Counter()
-    for link in links.values():
-        try:
-            envelope = (await link.ceremonies.GetCertificate(request, timeout=_TIMEOUT)).certificate
-            envelope = await asyncio.to_thread(compact, envelope, MAX_CERTIFICATE)
-            found = await asyncio.to_thread(peek_certificate, envelope)
-            if (found.plan.key_id, found.plan.epoch) != (key_id, epoch) or digest not in ("", found.digest):
-                continue
-            if digest and all(each.digest != found.plan.roster_digest for each in rosters):
-                unverified[envelope] += 1
-                continue
-            # A lying custodian that is asked first could send the right payload with false signatures.
-            await asyncio.to_thread(open_certificate, envelope, rosters)
-        except (grpc.aio.AioRpcError, KeyquorumError):
-            continue
-        return envelope
+
+    async def ask(link: Link) -> bytes:
+        with suppress(grpc.aio.AioRpcError, KeyquorumError):
+            return (await link.ceremonies.GetCertificate(request, timeout=_TIMEOUT)).certificate
+        return b""
+
+    calls = [asyncio.create_task(ask(link)) for link in links.values()]  # a slow liar must not delay each epoch
+    try:
+        for call in asyncio.as_completed(calls):
+            with suppress(KeyquorumError):
+                envelope = await asyncio.to_thread(compact, await call, MAX_CERTIFICATE)
+                found = await asyncio.to_thread(peek_certificate, envelope)
+                if (found.plan.key_id, found.plan.epoch) != (key_id, epoch) or digest not in ("", found.digest):
+                    continue
+                if digest and all(each.digest != found.plan.roster_digest for each in rosters):
+                    unverified[envelope] += 1
+                    continue
+                # A lying custodian that answers first could send the right payload with false signatures.
+                await asyncio.to_thread(open_certificate, envelope, rosters)
+                return envelope
+    finally:
+        for task in calls:
+            task.cancel()
     if unverified:
         return unverified.most_common(1)[0][0]
     raise UnavailableError(

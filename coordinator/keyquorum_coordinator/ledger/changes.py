@@ -26,7 +26,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.rules import leaf_of, name_of
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.statement import MAX_ATTACHED, Question, Statement
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import peek_roster
@@ -39,7 +39,6 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["Changes"]
 
 _ANSWER_SECONDS: Final = 5.0
-_MAX_ATTACHED: Final = 30 << 20
 _SMALL: Final = 1 << 16
 _LOOK_UP_SECONDS: Final = 0.25
 _STATUS_SECONDS: Final = 2.0
@@ -181,7 +180,7 @@ class Changes:
                     return
                 answer.statements[link.id] = signed.statement
                 for each in signed.attachments[:3]:
-                    if len(each) <= _MAX_ATTACHED // len(self._fanout.links):  # the caller's messages have a limit
+                    if len(each) <= MAX_ATTACHED // len(self._fanout.links):  # the caller's messages have a limit
                         answer.contents[hashlib.sha256(each).hexdigest()] = each
             except grpc.aio.AioRpcError as error:
                 answer.problems[link.id] = from_rpc_error(error, f"custodian {link.id}").message

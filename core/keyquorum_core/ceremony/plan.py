@@ -43,6 +43,7 @@ from keyquorum_core.times import between, moment
 
 __all__ = [
     "MAX_PLAN",
+    "MAX_SCHEDULED_GAP",
     "MAX_SKIPPED",
     "NO_EPOCH",
     "PLAN_TYPE",
@@ -66,6 +67,8 @@ SHORT_PLAN: Final = 7000
 
 NO_EPOCH: Final = "0" * 64
 """The ``certificate`` of a key's first epoch if its number is not 1, because a cancelled ceremony used that number."""
+MAX_SCHEDULED_GAP: Final = 250
+"""How far the number in a plan without signatures may be above the key's newest epoch."""
 MAX_SKIPPED: Final = 1000
 """The largest gap in epoch numbers. Each ceremony that is cancelled late uses one number."""
 

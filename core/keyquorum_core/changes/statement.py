@@ -25,9 +25,11 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX
 
-__all__ = ["MAX_ASKED", "MAX_OWNERS", "STATEMENT_TYPE", "Question", "Statement", "TopicState"]
+__all__ = ["MAX_ASKED", "MAX_ATTACHED", "MAX_OWNERS", "STATEMENT_TYPE", "Question", "Statement", "TopicState"]
 
 STATEMENT_TYPE: Final = "application/vnd.keyquorum.statement.v1+json"
+MAX_ATTACHED: Final = 30 << 20
+"""Bytes for the attachments of one kind in an answer. Each custodian has an equal share."""
 MAX_ASKED: Final = 1024
 """The most topics, and the most changes, in one question."""
 MAX_OWNERS: Final = 100

@@ -10,9 +10,17 @@ from collections.abc import Sequence
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.make import EpochCertificate
-from keyquorum_core.ceremony.plan import MAX_SKIPPED, CeremonyPlan, OrderedBy, check_order, check_plan
+from keyquorum_core.ceremony.plan import (
+    MAX_SCHEDULED_GAP,
+    MAX_SKIPPED,
+    CeremonyPlan,
+    OrderedBy,
+    check_order,
+    check_plan,
+)
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.epochs import key_topic
+from keyquorum_core.changes.statement import MAX_ATTACHED
 from keyquorum_core.crypto.hpke import suite_available
 from keyquorum_core.encoding.names import MAX_EPOCHS, MAX_INTEGER
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
@@ -21,6 +29,8 @@ from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.keystore.records import ACTIVE, EpochRow
 
 __all__ = ["check_making", "stale"]
+
+_LISTED_BYTES = 200  # more than one epoch takes in a signed list
 
 
 async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
@@ -60,7 +70,18 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
 def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     if len(signers) >= seat.roster.operator_threshold:
         return
-    most = MAX_EPOCHS // 2 if plan.policy.canary else MAX_EPOCHS * 9 // 10
+    tenths = 5 if plan.policy.canary else 9
+    # The lists of all custodians must fit into one answer, or `key list` fails.
+    listable = MAX_ATTACHED // _LISTED_BYTES // len(seat.quorum.ids) * tenths // 10
+    if (held := seat.epochs.count()) >= listable:
+        raise RefusedError(
+            Reason.QUOTA,
+            "this custodian holds so many epochs that only the operators' threshold can order this one",
+            expected=f"fewer than {listable} epochs that are not destroyed",
+            actual=held,
+            next_step="Destroy epochs that nothing needs.",
+        )
+    most = MAX_EPOCHS * tenths // 10
     # A drill can make this custodian lose an epoch, and a repair can bring it back later.
     count = max(seat.keystore.epoch_count(), seat.changes.certificate_count())
     # The coordinator could withhold one certificate of each key, and leave this custodian out of some of them.
@@ -117,7 +138,7 @@ def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str
     # A new custodian knows the key's numbers only from the ledger.
     real = max(0 if own is None else own.epoch, seat.newest_number(plan.key_id))
     # A restored custodian believes gaps of half the limit. One operator must get past what a coordinator has used up.
-    last = real + (MAX_SKIPPED // 2 if signers else MAX_SKIPPED // 4)
+    last = real + (MAX_SKIPPED // 2 if signers else MAX_SCHEDULED_GAP)
     # Each plan raises the limit below, also one that makes no epoch. A coordinator could send any number of those.
     if plan.epoch > last and len(signers) < seat.roster.operator_threshold:
         raise RefusedError(

@@ -230,6 +230,9 @@ class Epochs:
     def all(self) -> tuple[HeldEpoch, ...]:
         return tuple(held for epochs in self._held.values() for held in epochs.values())
 
+    def count(self) -> int:
+        return sum(map(len, self._held.values()))
+
     def canaries(self) -> frozenset[str]:
         """The ids of the canary keys, which are for drills only."""
         return frozenset(held.key_id for held in self.all() if held.policy.canary)

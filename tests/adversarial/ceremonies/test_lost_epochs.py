@@ -101,7 +101,7 @@ async def test_an_idle_coordinator_asks_seldom_and_gets_no_list_twice(scene, mon
     monkeypatch.setattr(scene.running.server.changes, "ask", ask)
     await tending.look()
     assert not ask.called
-    tending._next_search = 0
+    tending._learning._next_search = 0
     await tending.look()
     assert (ask.call_count, read.call_count) == (1, 0)
     assert ask.call_args.args[0].known_lists

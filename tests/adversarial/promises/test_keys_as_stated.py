@@ -544,7 +544,7 @@ async def test_one_custodian_neither_hides_a_certificate_nor_fills_the_database(
     answer = pb.GetCertificateResponse(certificate=false)
     monkeypatch.setattr(Link, "ceremonies", lying(Link.ceremonies, "GetCertificate", answer))
     await server.database.write(lambda session: session.execute(delete(KeyRow)))
-    await server.tending._learn_one("key-1", 1)
+    await server.tending._learning._learn_one("key-1", 1)
     learned = await server.database.read(lambda session: session.scalar(select(KeyRow.certificate)))
     assert (learned == real, 0 < stored < 1 << 20) == (True, True)
 

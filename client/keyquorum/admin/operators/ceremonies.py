@@ -27,6 +27,7 @@ from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import (
+    MAX_SCHEDULED_GAP,
     NO_EPOCH,
     PLAN_TYPE,
     CeremonyPlan,
@@ -490,6 +491,7 @@ class Ceremonies:
             again = renumbered(plan, error)
             if again is None:
                 raise
+            await self._require_near(again)
             if order:  # the other operators have signed this number
                 error.next_step = f"Make a new order with `keyquorum key rotate --epoch {again.epoch} --out FILE`."
                 raise
@@ -510,6 +512,21 @@ class Ceremonies:
         message = pb.Key(key_id=plan.key_id, epoch=plan.epoch, state="active", certificate=certificate)
         message.stale.extend(made.absent)
         return record_of(message, made)
+
+    async def _require_near(self, again: CeremonyPlan) -> None:
+        """No one has signed the number that an error asks for. A liar could have the last permitted one used up."""
+        newest = 0
+        if again.certificate != NO_EPOCH:
+            newest = (await get_key(self._connection, self._profile, again.key_id)).epoch
+        if again.epoch > (last := newest + MAX_SCHEDULED_GAP + 1):
+            raise StateError(
+                Reason.EXISTS,
+                f"the coordinator claims that key {again.key_id} has used all epoch numbers below {again.epoch}",
+                expected=f"a free number up to {last}",
+                actual=again.epoch,
+                next_step="It or a custodian may be lying. Once no one obstructs ceremonies, run `keyquorum key rotate"
+                f" {again.key_id} --epoch {again.epoch}`. If that fails too, more operators may have to sign.",
+            )
 
     async def _require_decided(self, made: EpochCertificate) -> None:
         """Raise ``LEDGER_UNWITNESSED`` unless a quorum states that the certificate is decided."""
