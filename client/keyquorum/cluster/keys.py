@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -50,6 +51,7 @@ __all__ = [
     "may_be_older",
     "open_certificate",
     "record",
+    "require_not_erased",
     "require_real",
 ]
 
@@ -386,6 +388,15 @@ def require_real(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum, 
     return imported
 
 
+async def require_not_erased(connection: Connection, profile: Profile, known: KeyRecord) -> None:
+    """Raise ``KEY_STATE`` or ``NO_QUORUM`` unless a quorum states now that the epoch is not erased."""
+    statements, topic = await _ask(connection, profile, [known]), epoch_topic(known.key_id, known.epoch)
+    about = f"whether epoch {known.epoch} of key {known.key_id} is erased"
+    is_erased = statements.agreed(about, lambda each: _has_erased(each.topic(topic.tag)))
+    if is_erased or known.state == "destroyed":
+        raise RefusedError(Reason.KEY_STATE, f"key {known.key_id} epoch {known.epoch} was destroyed")
+
+
 def _has_erased(state: TopicState) -> bool:
     # A custodian that keeps an owner's notice from a lost log also keeps the seeds.
     return state.decided_means == ERASED and (not state.kept or state.kept_means == ERASED)
@@ -455,7 +466,19 @@ async def fetch_key(
         raise RefusedError(
             Reason.EPOCH, "the coordinator sent another epoch of the key", expected=epoch, actual=message.epoch
         )
-    return as_claimed(record(message, profile))
+    return as_claimed(await _read(connection, profile, message))
+
+
+async def _read(connection: Connection, profile: Profile, message: pb.Key) -> KeyRecord:
+    """As :func:`record`. If the certificate does not verify, it may be of a roster that the profile must follow."""
+    try:
+        return record(message, profile)
+    except KeyquorumError:
+        if not profile.roster.cluster_id:
+            raise
+    with suppress(KeyquorumError):
+        await Changes(connection, profile).about_keys((), (), (message.key_id,))
+    return record(message, profile)
 
 
 async def list_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
@@ -480,7 +503,7 @@ async def fetch_epochs(
             _check_id(each, key_id)
         return message
 
-    return as_claimed(await _all_pages(page, profile))
+    return as_claimed(await _all_pages(connection, profile, page))
 
 
 async def list_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
@@ -496,11 +519,11 @@ async def fetch_keys(connection: Connection, profile: Profile) -> Claimed[tuple[
         request = pb.ListKeysRequest(after=last.key_id if last else "")
         return to_verify(await connection.unary(connection.keys.List, request))
 
-    return as_claimed(await _all_pages(page, profile))
+    return as_claimed(await _all_pages(connection, profile, page))
 
 
 async def _all_pages(
-    page: Callable[[KeyRecord | None], Awaitable[pb.ListKeysResponse]], profile: Profile
+    connection: Connection, profile: Profile, page: Callable[[KeyRecord | None], Awaitable[pb.ListKeysResponse]]
 ) -> tuple[KeyRecord, ...]:
     """Each page must bring a new certificate, so a coordinator cannot make the list endless."""
     found: dict[str, KeyRecord] = {}
@@ -508,7 +531,7 @@ async def _all_pages(
         count = len(found)
         message = await page(next(reversed(found.values()), None))
         for each in message.keys:
-            opened = record(each, profile)
+            opened = await _read(connection, profile, each)
             found[opened.certificate_sha256] = opened
         if not message.more:
             return tuple(found.values())

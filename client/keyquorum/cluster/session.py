@@ -219,6 +219,11 @@ class Session:
         await self.require_roster(record.key_id)
         record.check_usable_by(await self.unlocked("owner"), self.profile)
 
+    def has_earlier_rule(self, record: KeyRecord) -> bool:
+        """Whether a quorum of the epoch may lack an honest member. It needs no seed to invent a key, so the present
+        quorum must then state that the epoch may still be used."""
+        return bool(self.profile.roster.cluster_id) and record.quorum != self.profile.quorum
+
     async def made_for(self, connection: Connection, key_id: str, epoch: int) -> MadeFor:
         """The committee and quorum rule of an epoch's certificate. The current roster may have others."""
         record = self._known(key_id, epoch)

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any
 
 from keyquorum.cluster.asking import CLOCK_SKEW, gather
-from keyquorum.cluster.keys import KeyRecord
+from keyquorum.cluster.keys import KeyRecord, require_not_erased
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -130,6 +130,8 @@ async def derive(
         request=envelope,
         checked=check is not None and check == known,
     )
+    if session.has_earlier_rule(record):
+        await require_not_erased(connection, session.profile, record)
     for custodian in opened.blamed:
         _LOG.warning("%s key %s: custodian %s gave a wrong answer", purpose, name, custodian)
     if opened.confirmed and known is None:

@@ -130,6 +130,10 @@ class Leasing:
         return parts, QuorumLease(asked_at, LeaseTerms(seconds, min(seconds, answers.lease().reattest_seconds)))
 
     async def _follow_roster(self) -> None:
+        try:  # the admin may have installed a roster that the coordinator hides
+            await asyncio.to_thread(self._rosters.refresh)
+        except KeyquorumError as error:
+            logger().warning("roster.not_read", reason=str(error.reason), message=error.message)
         request = GetChallengeRequest(roster_version=self._rosters.seen)
         with suppress(KeyquorumError):  # the release itself reports what is wrong
             if envelope := to_verify(await self.link.once(self.link.workers.GetChallenge, request)).roster:

@@ -135,6 +135,7 @@ _UNREAD: Final = Verdict("it was shown no valid documents for it", "Tell the coo
 _UNNAMED: Final = Verdict("POLICY: its policy does not name it", "Give all custodians the same classifications.")
 _CHANGE_POLICY: Final = "Operators change the classifications with `keyquorum cluster apply`."
 _NO_CLASSIFICATION: Final = Verdict("POLICY: its policy permits no classification", _CHANGE_POLICY)
+_UNSTATED: Final = Verdict("no quorum of the present custodians states what it needs", _BRING_BACK)
 _NO_OBSTACLE: Final = Verdict("")
 
 
@@ -172,6 +173,8 @@ class ServedEpoch:
     lacking: Mapping[str, str] = field(hash=False)
     active: bool
     canary: bool = False
+    stated: bool = True
+    """Whether a quorum agrees on ``active``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,6 +293,9 @@ class Outlooks:
             else:  # a service is admitted already, and a job of another classification can open data
                 admitted = _NO_OBSTACLE if kind == "service" or some_job else admits(needs.classification)
                 result = combine(*about, admitted, verdicts)
+                # Liars could name an epoch of an earlier rule, under which they are a quorum.
+                if result.state == "works" and not needs.stated:
+                    result = combine(*about, _UNSTATED, verdicts)._replace(state="unknown")
             if (not_after := min(subject.not_after, LAST_SECOND)) and not_after <= result.stops_at:
                 result = result._replace(stops_at=not_after, stops_because=f"the {kind} ends")
             labels = needs.classification, needs.export_control, needs.regions, needs.images, needs.data
@@ -325,7 +331,9 @@ class Outlooks:
                 names = [name for name, each in zip(self._quorum.ids, said, strict=True) if each[0] == needs]
                 counted[needs] += len(said) * self._quorum.is_qualified(names)
         most = max(counted, key=counted.__getitem__, default=b"")
-        return _Needs.parse(most), tuple(verdict if needs in (most, None) else _UNREAD for needs, verdict in said)
+        stating = [name for name, each in zip(self._quorum.ids, said, strict=True) if each[0] == most]
+        found = _Needs.parse(most)._replace(stated=self._quorum.is_qualified(stating))
+        return found, tuple(verdict if needs in (most, None) else _UNREAD for needs, verdict in said)
 
     def _decided_losses(self, given: Circumstances) -> Callable[[bool, int], int]:
         """How many custodians, or jurisdictions, can be lost before the rest cannot decide. At most ``most``."""
@@ -381,6 +389,8 @@ class _Needs(NamedTuple):
     epochs: tuple[int, ...] = ()
     counts_runs: bool = False
     decrypts: bool = False
+    stated: bool = False
+    """Whether a quorum of the present roster states them."""
 
     @staticmethod
     def parse(data: bytes) -> _Needs:
@@ -468,6 +478,8 @@ class _Combination:
             return Verdict(f"key {key_id} has no active epoch", rotate)
         if newest and self._given.epochs[key_id, newest].quorum != self._quorum:
             return Verdict(f"key {key_id} takes no new jobs, because the custodians or their rule have changed", rotate)
+        if newest and not self._given.epochs[key_id, newest].stated:
+            return Verdict(f"no quorum states that epoch {newest} of key {key_id} is active", _BRING_BACK)
         if counts_runs and self._undecided:
             return Verdict(f"a new run cannot be counted: {_UNDECIDED}", _BRING_BACK)
         return Verdict("") if kind == "service" else self._given.admission

@@ -60,12 +60,12 @@ def judge(
 ) -> Judged:
     """``message`` is the coordinator's word. It can only make a prospect worse, except about the witnesses."""
     epochs = {
-        (key.key_id, key.epoch): ServedEpoch(key.record.quorum, key.lacking, key.active, key.canary)
+        (key.key_id, key.epoch): ServedEpoch(key.record.quorum, key.lacking, key.active, key.canary, key.verified)
         for key in keys
         if key.record is not None
     }
     absent = {
-        each.custodian: each.waits_for if each.waits_for and not each.sealed else each.why_in_words
+        each.custodian: each.waits_for if each.verified and each.waits_for and not each.sealed else each.why_in_words
         for each in custodians
         if not each.serving
     }

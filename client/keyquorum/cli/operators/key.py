@@ -142,6 +142,8 @@ def show(
         output.emit(epochs[0].as_dict() | listed | {"dependents": [each.as_dict() for each in dependents]})
         return
     show_epoch(epochs[0])
+    if not client.profile.roster.cluster_id:
+        output.line("The roster names no oldest release, so the states are reported by the coordinator.")
     output.table(
         "Epochs",
         ("epoch", "state", "created", "retired", "destroyed", "certified by", "absent", "stale"),
@@ -217,7 +219,7 @@ def show_epoch(record: KeyRecord) -> None:
     rows = [
         ("key", record.key_id),
         ("epoch", record.epoch),
-        ("state", f"{record.state} (reported by the coordinator)"),
+        ("state", record.state),
         ("suite", record.suite),
         ("quorum", record.quorum.words()),
         ("ceremony", record.ceremony_id),

@@ -95,7 +95,9 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
     if len(status.keys) > _ROWS:
         yield Text(f"{len(status.keys) - _ROWS} more epochs, which can lose at least as many: see --json", style="dim")
     if status.prospects and everything:
-        yield _table(("would it work?", "now", "can lose", "stops (UTC), or why not"), map(_prospect, status.prospects))
+        unsigned = {each.custodian for each in status.custodians if not each.verified}
+        verdicts = [_prospect(each, star if unsigned & each.refusals.keys() else "") for each in status.prospects]
+        yield _table(("would it work?", "now", "can lose", "stops (UTC), or why not"), verdicts)
     elif status.prospects:
         kinds = groupby(status.prospects, lambda each: each.kind)
         summary = [_prospects(kind, list(alike), status.now) for kind, alike in kinds]
@@ -148,9 +150,9 @@ def _prospects(kind: str, prospects: Sequence[Prospect], now: int) -> Sequence[T
     return Text(_PLURALS[kind]), count, Text(_any(losses), style="green" if losses else "yellow"), Text(stops)
 
 
-def _prospect(each: Prospect) -> Sequence[Text]:
+def _prospect(each: Prospect, star: str) -> Sequence[Text]:
     state = Text(each.state, style={"works": "green", "ended": "dim"}.get(each.state, "bold red"))
-    stops = f"{utc(each.stops_at)[:16]}: {each.stops_because}" if each.works else each.cause
+    stops = f"{utc(each.stops_at)[:16]}: {each.stops_because}" if each.works else each.cause + star
     return Text(_inline(each.label)), state, Text(_any(each.losses) if each.works else "-"), Text(_inline(stops))
 
 

@@ -139,6 +139,12 @@ class Epochs:
         reads = statements.latest, statements.decided
         return [int(next((each.means for each in map(read, topics) if each.means), 1)) for read in reads]
 
+    async def require_permitted(self, epoch: int) -> None:
+        """Raises ``KEY_STATE`` if a quorum states a later oldest epoch."""
+        if epoch < (oldest := max(await self._oldest(await self._holders()))):
+            message = f"epoch {epoch} of key {self._scope.key_id} may no longer decrypt"
+            raise StateError(Reason.KEY_STATE, message, expected=f"epoch {oldest} or later", actual=epoch)
+
     async def state(self) -> CipherState:
         session, scope, holders = self._session, self._scope, await self._holders()
         records = await all_epochs(session.connection("owner"), session.profile, scope.key_id)

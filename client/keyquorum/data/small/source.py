@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
 from keyquorum.cluster.asking import gather
-from keyquorum.cluster.keys import KeyRecord
+from keyquorum.cluster.keys import KeyRecord, require_not_erased
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request
@@ -228,6 +228,9 @@ class Source:
     async def _open(self, record: KeyRecord, headers: Sequence[Header]) -> dict[bytes, SlotKey | KeyquorumError]:
         wanted, slots = [each.to_bytes() for each in headers], list(dict.fromkeys(each.slot for each in headers))
         answers, found = await self._ask(record, slots, new_data=False, wanted=wanted)
+        if self._session.has_earlier_rule(record):
+            await require_not_erased(self._session.connection("owner"), self._session.profile, record)
+            await self.epochs.require_permitted(record.epoch)
         keys = answers.wanted_keys(found)
         return {each: keys.get(each) or _no_match(found, certain=answers.is_certain(found)) for each in wanted}
 

@@ -1,0 +1,260 @@
+"""Liars that are no quorum of the present roster confirm nothing, even if they were one before."""
+
+import asyncio
+import hashlib
+import json
+import os
+import re
+import time
+from base64 import b64decode
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+import keyquorum
+from keyquorum.cluster.connection import Connection
+from keyquorum.console.holdings import HoldingPages
+from keyquorum.data import key_requests
+from keyquorum_core.changes.statement import Statement
+from keyquorum_core.crypto.hpke import seal
+from keyquorum_core.derivation import key_check, purpose_key, root
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.basics import DATA_PURPOSE
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.policy.bundle import PolicyBundle
+from keyquorum_core.release.ciphertext import NONCE_BYTES, SlotKey, epoch_of
+from keyquorum_core.release.key_request import KeyRequest, SignedRequest
+from keyquorum_core.release.protocol import Leaf, share_info, sign_answer
+from keyquorum_core.release.slots import SLOT_BYTES, encode_columns
+from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_protos.v1 import changes_pb2, outlook_pb2
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, printed, scene
+from tests.adversarial.promises.test_real_epochs import agents_config
+from tests.support.custodian import PASSPHRASE
+from tests.support.fake_coordinator import share
+from tests.support.ledger import MemoryLog
+from tests.support.scenes.transitions import successor
+
+__all__ = ["older", "scene"]
+
+LIARS = ("is-1", "no-1")
+
+
+def edit_answers(monkeypatch, state=lambda _: None, status=lambda _: None):
+    """The coordinator edits its answers before the client reads them."""
+    honest = Connection.unary
+
+    async def unary(self, method, request, **options):
+        answer = await honest(self, method, request, **options)
+        if isinstance(answer, changes_pb2.StateResponse) and request.question.status:
+            state(answer)
+        if isinstance(answer, pb.ClusterStatusResponse):
+            status(answer)
+        return answer
+
+    monkeypatch.setattr(Connection, "unary", unary)
+
+
+def resign(scene, answer, liar, member, kind, change):
+    said = Statement.peek(answer.statements[liar])
+    message = kind.FromString(answer.contents[getattr(said, member)])
+    change(message)
+    digest = hashlib.sha256(data := message.SerializeToString()).hexdigest()
+    answer.contents[digest] = data
+    answer.statements[liar] = replace(said, **{member: digest}).sign(scene.committee.nodes[liar].keystore.identity())
+
+
+async def approved(scene, call):
+    task = asyncio.ensure_future(call)
+    async with asyncio.timeout(40):
+        while not task.done():
+            scene.approve()
+            await asyncio.sleep(0.2)
+    return task.result()
+
+
+def give_policy(scene, more="", version=50):
+    committee, now = scene.committee, int(time.time())
+    text = '@id("all") permit (principal, action, resource);' + more
+    body = PolicyBundle.make("custodian", committee.ids, {"t.cedar": text}).body()
+    made = Bulletin("demo", "policy", version, now - 1, now + 9_000_000, body, cluster_id=committee.roster.cluster_id)
+    for node in committee.nodes.values():
+        node.bulletins.accept(sign_bulletin(made, [committee.operator.identity]))
+
+
+async def grow(scene):
+    """From "2 of 3" to "3 of 5". key-1 gets epoch 2 under the new rule."""
+    await scene.running.server.changes.take_offers(decide=True)
+    await next_roster(scene, add=("jp-1", "JP"), rule={"at_least": 3})
+    await next_roster(scene, add=("de-1", "DE"))
+    give_policy(scene)
+    async with connect(scene) as client:
+        assert (await approved(scene, client.key_rotate("key-1", renew=True))).epoch == 2
+    assert not scene.committee.quorum.is_qualified(LIARS)
+
+
+def text_of(page):
+    return " ".join(re.sub(r"<[^>]*>", " ", page.body.decode()).split())
+
+
+def caller(client):
+    return Mock(client=AsyncMock(return_value=client))
+
+
+def answer_with_zeros(scene, client, rule):
+    """The coordinator asks only the liars about epoch 1. They use no seed. The real ledger gets no leaf."""
+    committee, keys = scene.committee, client._session.connection("owner").keys
+    honest = keys.Derive
+
+    def derive(message, **options):
+        payload = b64decode(json.loads(message.request)["payload"])
+        request = KeyRequest.parse(payload)
+        if request.epoch != 1:
+            return honest(message, **options)
+        binding, to = SignedRequest(request, payload).binding(), request.owner_hpke
+        named = binding.job_id, binding.subject.hex(), hashlib.sha256(to).hexdigest(), Leaf.NO_EVIDENCE, "key-1", 1
+        leaf = Leaf(*named, int(time.time()), "owner", slots=request.slot_count)
+        proof = MemoryLog(committee.log, time.time).shown(leaf.to_bytes())
+        events = [pb.AnswerEvent(leaf=leaf.to_bytes(), leaf_proof=proof)]
+        for name in LIARS:
+            window = committee.nodes[name].windows.current()
+            plain = encode_columns(dict.fromkeys(rule.indices_of(name), bytes(32 * request.slot_count)))
+            sealed = seal(to, plain, share_info(leaf.hash(), name, to))
+            made = sign_answer(window.answer_key, binding.subject, leaf.hash(), name, "key-1", 1, window.number, sealed)
+            events.append(share(made, window.statement))
+        return Mock(read=AsyncMock(side_effect=[*events, None]))
+
+    keys.Derive = derive
+
+
+def forge(scope, plaintext):
+    slot = os.urandom(SLOT_BYTES)
+    (context,) = scope.contexts(1, [slot])
+    secret = root({0: bytes(32)}, context)
+    key = SlotKey(scope.digest, 1, slot, key_check(secret, context), purpose_key(secret, context, DATA_PURPOSE))
+    return key.encrypt(os.urandom(NONCE_BYTES), plaintext, b"")
+
+
+@pytest.mark.parametrize("end", ["destroyed", "no longer decrypt"])
+async def test_two_of_five_forge_no_ciphertext_under_an_ended_epoch(scene, end):
+    rule = scene.committee.quorum
+    await grow(scene)
+    async with connect(scene) as client, connect(scene) as other:
+        cipher = client.cipher("key-1", **ABOUT)
+        await cipher.state()
+        answer_with_zeros(scene, client, rule)
+        assert await cipher.decrypt(forge(cipher._scope, b"the stated limit")) == b"the stated limit"
+        if end == "destroyed":
+            await approved(scene, other.key_destroy("key-1", 1))
+        else:
+            await other.cipher("key-1", **ABOUT).set_oldest(2)
+        for call in (cipher.decrypt, cipher.rewrap):
+            with pytest.raises(KeyquorumError, match=end):
+                await call(forge(cipher._scope, b"forged"))
+
+
+async def test_a_derived_key_of_an_earlier_rule_ends_with_its_epoch(scene, monkeypatch):
+    await grow(scene)
+    async with connect(scene) as client, connect(scene) as other:
+        asked = {"key": "key-1", "epoch": 1, "export_control": "", "classification": ABOUT["classification"]}
+        answered = await key_requests.derive(client._session, DATA_PURPOSE, "data", **asked)
+        await approved(scene, other.key_destroy("key-1", 1))
+        monkeypatch.setattr(key_requests, "gather", AsyncMock(return_value=answered))  # as the liars can
+        with pytest.raises(KeyquorumError, match="was destroyed"):
+            await key_requests.derive(client._session, DATA_PURPOSE, "data", **asked)
+
+
+async def push(scene, client, folder):
+    (folder / "plain").write_text("x")
+    owner = {"identity": scene.committee.folder / "alice.key.json", "passphrase": PASSPHRASE}
+    to = await client.key_export("key-1")
+    keyquorum.seal(folder / "plain", folder / "d.kqs", to=to, name="d", classification="personal", **owner)
+    await client.data_push(folder / "d.kqs")
+
+
+async def test_two_of_five_cannot_show_refused_data_of_the_present_epoch_as_working(scene, monkeypatch, tmp_path):
+    await grow(scene)
+    async with connect(scene) as client:
+        await push(scene, client, tmp_path)
+        only = 'action in [Action::"release", Action::"open"]'
+        give_policy(scene, f'@id("no") forbid (principal, {only}, resource) when {{ resource.owner == "alice" }};', 51)
+        status = await client.status()
+        (data,) = (each for each in status.prospects if each.kind == "data")
+        assert (data.state, data.epoch, len(data.refusals), status.healthy) == ("fails", 2, 5, False)
+
+    def lie(outlook):
+        outlook.needs.append(outlook_pb2.Needs(classification="personal", epochs=[1]).SerializeToString())
+        outlook.verdicts.add(until=int(time.time()) + 9_000_000, end="the policy document ends")
+        for at, each in enumerate(outlook.subjects):
+            if outlook_pb2.Subject.FromString(each).kind == "data":
+                outlook.needs_of[at], outlook.verdict_of[at] = len(outlook.needs) - 1, len(outlook.verdicts) - 1
+
+    def state(answer):
+        del answer.statements["jp-1"], answer.statements["de-1"]
+        for name in LIARS:
+            resign(scene, answer, name, "outlook", outlook_pb2.Outlook, lie)
+
+    edit_answers(monkeypatch, state)
+    async with connect(scene) as client:
+        status = await client.status()
+        (data,) = (each for each in status.prospects if each.kind == "data")
+        assert (data.state, status.healthy) == ("unknown", False)
+
+
+async def test_one_of_three_cannot_show_a_key_without_an_active_epoch_as_working(scene, monkeypatch):
+    async with connect(scene) as client:
+        await client.key_rotate("key-1")
+        await approved(scene, client.key_destroy("key-1", 2))
+        with pytest.raises(KeyquorumError):
+            await client.data_key("key-1", **ABOUT)
+        assert "no active epoch" in printed(await client.status())
+
+    def state(answer):
+        del answer.statements["is-1"]
+        resign(scene, answer, "no-1", "epochs", changes_pb2.EpochList, lambda x: setattr(x.epochs[0], "retired_at", 0))
+
+    edit_answers(monkeypatch, state)
+    async with connect(scene) as client:
+        status = await client.status()
+        assert [each.state for each in status.prospects if each.kind == "key"] == ["fails"]
+
+
+async def test_the_coordinators_verdict_is_not_marked_as_verified(scene, monkeypatch, tmp_path):
+    async with connect(scene) as client:
+        await push(scene, client, tmp_path)
+    edit_answers(
+        monkeypatch,
+        lambda x: (x.statements.clear(), None),
+        lambda x: [
+            setattr(each.described, "waits_for", "REVOKED: invented by the coordinator") for each in x.custodians
+        ],
+    )
+    async with connect(scene) as client:
+        page = text_of(await HoldingPages(caller(client)).data_sets(Mock(query_params={})))
+        assert "fails" in page
+        assert not re.search(r"invented|(work\?|fails) verified", page)
+
+
+async def test_a_running_agent_uses_the_roster_that_its_admin_installs(scene, tmp_path):
+    config = agents_config(scene, tmp_path / "agent")
+    (own := tmp_path / "roster.json").write_bytes(config.roster.read_bytes())
+    agent = Leasing(replace(config, roster=own), "agent-1")
+    try:
+        before = agent._rosters.current.version
+        own.write_bytes(successor(scene.committee))
+        await agent._follow_roster()
+        assert agent._rosters.current.version == before + 1
+    finally:
+        await agent.close()
+
+
+async def test_clients_that_were_idle_during_growth_follow_the_roster(scene):
+    async with connect(scene) as client, connect(scene) as other:
+        cipher = client.cipher("key-1", **ABOUT)
+        old = await cipher.encrypt(b"old")
+        await other.keys()
+        await grow(scene)
+        assert [each.epoch for each in await other.keys()] == [2]
+        assert (epoch_of(await cipher.encrypt(b"new")), await cipher.decrypt(old)) == (2, b"old")
