@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import hashlib
 from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from weakref import WeakValueDictionary
 
@@ -182,20 +183,28 @@ class Steps:
         self, plan: CeremonyPlan, signers: Sequence[str], certificate: bytes = b"", *, known: bool = True
     ) -> None:
         """Check the plan against the current state. ``known``: this custodian has accepted the plan before."""
-        self._seat.require_newest_roster()
-        # The coordinator could withhold the next roster, and have seeds given to the stolen keys that it replaces.
-        self._seat.require_roster()
-        self._check_date(plan, known=known)
-        # The coordinator could confirm an operator's cancellation, and go on.
-        require_not_cancelled(ceremony_topic(plan.ceremony_id), self._seat.changes)
+        self._check_standing(plan, known=known)
         if plan.kind in MAKING:
             await check_making(self._seat, plan, signers)
         elif plan.kind in REBUILDING:
             await self._rebuilding.check(plan, certificate)
         else:
             self._destroying.check(plan)
+        # This can accept a new log, and with it the kept changes. Steps that need a current view raise its error later.
+        with suppress(RefusedError):
+            self._seat.require_current(self._seat.now())
+        # The coordinator could let the first checks pass on an old view, and bring it up to date while this waits.
+        self._check_standing(plan, known=known)
         # The operators' signatures do not replace this custodian's own rules.
         self._own_policy.check(plan, signers)
+
+    def _check_standing(self, plan: CeremonyPlan, *, known: bool) -> None:
+        self._seat.require_newest_roster()
+        # The coordinator could withhold the next roster, and have seeds given to the stolen keys that it replaces.
+        self._seat.require_roster()
+        self._check_date(plan, known=known)
+        # The coordinator could confirm an operator's cancellation, and go on.
+        require_not_cancelled(ceremony_topic(plan.ceremony_id), self._seat.changes)
 
     def _require_current(self, plan: CeremonyPlan) -> None:
         """Raises :class:`UnavailableError`, so that a coordinator tries again, or rotates without this custodian."""

@@ -92,6 +92,7 @@ class Changes:
         self.kept: Callable[[str, int], list[InForce]] = _nothing_kept
         """Given a tag and a size, returns the changes from lost logs that the first leaves have not superseded."""
         self._roster_of = lru_cache(maxsize=1)(lambda digest: peek_roster(self.content(digest)))
+        self._last_carried = NO_HISTORY, 0
         self._watch: set[str] | None = None
         self._unused: Cache[str, None] = Cache(4096)
         """Tags of topics without any change. Each release asks whether its owner was transferred, and few are."""
@@ -132,7 +133,7 @@ class Changes:
 
     def decided(self, topic: Topic) -> InForce | None:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
-        return self.at(topic.tag, self.decided_size)
+        return self.at(topic.tag, self.stated_size)
 
     def later_rosters(self) -> list[Roster]:
         """The newest roster and the decided one, if they replace the installed one. Each must allow a request.
@@ -278,9 +279,13 @@ class Changes:
 
     @property
     def stated_size(self) -> int:
-        """The number of leaves whose changes a statement calls decided."""
-        # Until a continuation is decided, callers would be told that no topic has a decided change.
-        return self.decided_size or self._carried()
+        """The number of leaves whose changes are decided, in this log or in an earlier one."""
+        if self.decided_size:
+            return self.decided_size
+        # Until a continuation is decided, no topic would have a decided change, and an undecided one would count alone.
+        if self._last_carried[0] != self.history:
+            self._last_carried = self.history, self._carried() if self.has_earlier_decisions() else 0
+        return self._last_carried[1]
 
     def _carried(self) -> int:
         """How many of this log's first leaves have only changes that an earlier log has decided, in the same order."""

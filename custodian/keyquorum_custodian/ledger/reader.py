@@ -100,15 +100,12 @@ class Reader:
             self._replaced_at = known, found
         return self._replaced_at[1]
 
-    def apply_read(self) -> None:
-        """After a crash or a listener's error, a restriction could be read but not applied. Raises as listeners do."""
-        if self.changes.cluster_id and not self._told:
-            self._tell()
-
     def require_complete(self) -> None:
         """If the ledger decides, raises ``LEDGER_UNWITNESSED`` unless every accepted leaf was read, ``ROSTER`` for
         two rosters of one version, and ``LEDGER_ROLLBACK`` for a new log that waits for this custodian's admin."""
-        self.apply_read()
+        # After a crash or a listener's error, a restriction could be read but not applied.
+        if self.changes.cluster_id and not self._told:
+            self._tell()
         # The ledger's roster could withdraw what the installed one trusts.
         self.rivals.require_none()
         # An unread leaf could be a revocation.
@@ -127,7 +124,8 @@ class Reader:
     def require_current(self, now: int) -> None:
         """If the ledger decides, raises ``LEDGER_UNWITNESSED`` unless this custodian would know of a decided change.
 
-        Whatever gives out seeds, or vouches for a key or an owner, must call this. The gate checks the same.
+        Whatever gives out seeds, or vouches for a key or an owner, must call this before it reads the state.
+        The gate checks the same.
         """
         if not self.changes.cluster_id or self._witness.vouchers is None:
             return
@@ -201,7 +199,8 @@ class Reader:
         given = {hashlib.sha256(each).hexdigest(): each for each in contents if len(each) <= MAX_CONTENT}
         history, first = self.changes.history, self.read
         try:
-            with self._keystore.transaction(durable=False):  # if this is lost, the leaves are read again
+            # Lost leaves are read again. But a new log could leave out a change that was stated as in force.
+            with self._keystore.transaction(durable=bool(given)):
                 count = self._apply(first, leaves, given.get)
                 if count < len(leaves):
                     tree = self._tree.copy()

@@ -97,7 +97,7 @@ class WaitingPeriods:
         if all(each.identity != me.public for each in roster.custodians):
             return []
         log = self._changes.without_kept()  # a kept word can be void in the new log
-        for digest in due:
+        for digest in filter(self._waits, due):  # a new log may have been accepted just now, with a kept cancellation
             said = Waited(digest, me.public.fingerprint)
             entered = log.newest(said.topic)
             # Under a later roster, the words so far can be a quorum. Only another word makes the ledger count them.

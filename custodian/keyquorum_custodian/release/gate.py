@@ -269,8 +269,8 @@ class Gate:
         try:
             if case.request.update is not None:
                 self._witness.update(case.request.update)
-            # The checks before that of the ledger must see every restriction that was read.
-            self._reader.apply_read()
+            # The checks before that of the ledger must see every restriction, also those that a new log has left out.
+            self._reader.require_complete()
         except KeyquorumError as error:
             case.no_update = error
         for name, check in CHECKS:

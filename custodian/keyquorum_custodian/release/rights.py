@@ -116,7 +116,7 @@ class Rights:
         if len(tags) != 2:
             return ""
         for listing, end in permutations(tags):
-            if (decided := self._changes.at(listing, self._changes.decided_size)) is None:
+            if (decided := self._changes.at(listing, self._changes.stated_size)) is None:
                 continue
             with suppress(KeyquorumError):  # a refusal, or a change of another kind
                 value = ServiceValue.of(decided.content)

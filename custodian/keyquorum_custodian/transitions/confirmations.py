@@ -35,7 +35,8 @@ class Confirmations:
 
     def offers(self) -> list[bytes]:
         """The word for the newest decided roster, until the ledger has it. Raises ``STORAGE``."""
-        leaf, newest, me = self._changes.decided(ROSTER), self._changes.roster, self._identity.public
+        leaf = self._changes.at(ROSTER.tag, self._changes.decided_size)  # decided in this log
+        newest, me = self._changes.roster, self._identity.public
         # Version 1 has no earlier voters.
         if leaf is None or newest is None or leaf.means == "1":
             return []

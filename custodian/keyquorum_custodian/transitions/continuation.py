@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NoReturn
 
 from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.rules import name_of
@@ -33,6 +33,9 @@ _EARLIER: Final = """
 SELECT log, coalesce(accepted, 0) FROM ledgers LEFT JOIN accepted_logs USING (log)
 WHERE log <> ? AND coalesce(accepted, 1) > 0 ORDER BY 2 DESC, accepted_at DESC LIMIT 1
 """
+_COSIGNED: Final = """
+SELECT note FROM ledgers LEFT JOIN accepted_logs USING (log) WHERE log <> ? AND coalesce(accepted, 1) > 0
+"""
 _DECIDED: Final = """
 SELECT log, decided FROM ledger_reading JOIN accepted_logs USING (log)
 WHERE log <> ? AND accepted > 0 ORDER BY accepted DESC
@@ -41,6 +44,7 @@ _ACCEPT: Final = "UPDATE accepted_logs SET accepted = 1 + (SELECT max(accepted) 
 _NAMED: Final = 20
 _DIFFERS: Final = "the new ledger does not continue what this custodian knows of the old one"
 _LACKS_DECIDED: Final = "it does not begin with the decided changes of the old ledger"
+_OLD_ORIGIN: Final = "it has the origin of an earlier ledger, so the next one needs an unused --origin"
 _CONTINUE_AGAIN: Final = (
     "No approval helps. If this lasts, keep this custodian in the roster, and have the coordinator's admin run:"
     " keyquorum-coordinator ledger continue --anyway --from-custodians"
@@ -95,13 +99,13 @@ class NewLog:
         ((first,),) = self._keystore.select("SELECT first_leaf FROM accepted_logs WHERE log = ?", self._changes.log)
         if first is None:
             raise RefusedError(Reason.LEDGER_UNWITNESSED, "this custodian has not read the new ledger's first leaf yet")
+        # A cosignature names the origin, but not the log's keys. It would also count in a fork of the earlier log.
+        if self._has_old_origin():  # check
+            self._refuse(_OLD_ORIGIN)
         # Callers were told that these changes are in force. A new log needs the cosignature of every remaining
         # custodian, so this refusal also protects those that have missed the decision.
         if not self._changes.has_earlier_decisions():  # check
-            self._problems = [_LACKS_DECIDED]
-            self._requests.withdraw()
-            # Missing changes may still be on their way, so this is no alarm.
-            raise RefusedError(Reason.LEDGER_UNWITNESSED, _DIFFERS, actual=_LACKS_DECIDED, next_step=_CONTINUE_AGAIN)
+            self._refuse(_LACKS_DECIDED)
         missing = [digest for _, digest in self._kept.lost()]
         end = self._compare_end(blob(first), self.earlier)
         self._problems = end + self._compare_changes(self.earlier, missing) + self._unread(self.earlier)
@@ -118,11 +122,22 @@ class NewLog:
             )
         self._accept(self.earlier, evidence)
 
+    def _has_old_origin(self) -> bool:
+        own = self._changes.installed
+        origins = {blob(note).partition(b"\n")[0] for (note,) in self._keystore.select(_COSIGNED, self._changes.log)}
+        return own is None or own.log_key is None or own.log_key.origin.encode() in origins
+
+    def _refuse(self, problem: str) -> NoReturn:
+        """No approval helps. But missing changes may still be on their way, so this is no alarm."""
+        self._problems = [problem]
+        self._requests.withdraw()
+        raise RefusedError(Reason.LEDGER_UNWITNESSED, _DIFFERS, actual=problem, next_step=_CONTINUE_AGAIN)
+
     def warnings(self) -> list[str]:
         if self.accepted or not self._problems:
             return self._kept.warnings(int(self._clock()))
-        if self._problems == [_LACKS_DECIDED]:
-            return [f"THE NEW LEDGER IS REFUSED: {_LACKS_DECIDED}. {_CONTINUE_AGAIN}"]
+        if self._problems[0] in (_LACKS_DECIDED, _OLD_ORIGIN):
+            return [f"THE NEW LEDGER IS REFUSED: {self._problems[0]}. {_CONTINUE_AGAIN}"]
         return [
             f"THE NEW LEDGER IS REFUSED: {self._problems[0]}. This custodian cosigns and releases nothing until you"
             f" approve request {self._requests.open}; see docs/guides/coordinator/ledger.md."

@@ -14,6 +14,7 @@ from keyquorum_core.changes import handover
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.changes.voters import Voters
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import only_adds
 from keyquorum_custodian.keystore.restore_state import RestoreState
@@ -25,6 +26,7 @@ from keyquorum_custodian.legacy.upgrade import roster_before, served_before
 from keyquorum_custodian.transitions.confirmations import is_confirmed
 from keyquorum_custodian.transitions.continuation import NewLog
 from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_custodian.transitions.rosters import has_signed_handover
 from keyquorum_custodian.trust.approvals import Approvals
 
 __all__ = ["Decisions"]
@@ -47,6 +49,7 @@ class Decisions:
         clock: Callable[[], float],
     ) -> None:
         self._me = me
+        self._keystore = keystore
         self._clock = clock
         self._roster = roster
         self._digest = roster.digest
@@ -66,7 +69,7 @@ class Decisions:
         """Its decision time under them."""
         self._upgraded: Roster | None = None
         """The last roster without an oldest release, if this custodian knows it."""
-        if changes.decided(ROSTER) is None:
+        if changes.at(ROSTER.tag, changes.decided_size) is None:
             self._remember(keystore, int(clock()))
 
     def _remember(self, keystore: Keystore, now: int) -> None:
@@ -273,7 +276,14 @@ class Decisions:
 
     def _remaining(self, voters: Voters) -> set[str]:
         """Those of these voters whose cosignatures this custodian can verify with the installed roster."""
-        return voters.remaining(self._roster, lambda old, new: bool(self._changes.newest(handover.topic(old, new))))
+        return voters.remaining(self._roster, self._has_renewed)
+
+    def _has_renewed(self, old: PublicIdentity, new: PublicIdentity) -> bool:
+        topic = handover.topic(old, new)
+        # A thief of the old keys could hand over to their replacement, which does not know what they have cosigned.
+        if new == self._roster.custodian(self._me).identity and not has_signed_handover(self._keystore, topic):
+            return False
+        return self._changes.newest(topic) is not None
 
     def _missing(self, cosigned: Collection[str]) -> str:
         return ", ".join(name for name in self._present.trust.voters if name not in cosigned)

@@ -9,7 +9,7 @@ from typing import Final
 
 from keyquorum_core.changes.handover import sign_handover
 from keyquorum_core.changes.rules import MAX_CONTENT, name_of
-from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import compact
@@ -35,7 +35,7 @@ from keyquorum_runtime.joining.differences import changes as differences
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["Rosters", "finish_install", "keep_handover"]
+__all__ = ["Rosters", "finish_install", "has_signed_handover", "keep_handover"]
 
 _HANDOVER: Final = "handover"
 
@@ -44,6 +44,15 @@ def keep_handover(keystore: Keystore, roster: Roster, old: Identity, new: Identi
     """Before renewed keys replace the old ones, sign with those that the new ones vote in their place."""
     with keystore.transaction():
         keystore.put_meta(_HANDOVER, sign_handover(old, new.public, roster, now))
+
+
+def has_signed_handover(keystore: Keystore, topic: Topic) -> bool:
+    """Whether this is the topic of this custodian's own last handover."""
+    return any(name_of(each).topic == topic for each in _handovers(keystore))
+
+
+def _handovers(keystore: Keystore) -> list[bytes]:
+    return [blob(row[0]) for row in keystore.select("SELECT value FROM meta WHERE name = ?", _HANDOVER)]
 
 
 def finish_install(config: CustodianConfig) -> None:
@@ -169,8 +178,7 @@ class Rosters:
         """The next roster that the ledger lacks, and this custodian's handover.
 
         A coordinator has only the signatures of a roster's own operators, which do not show that it follows."""
-        offers = [blob(row[0]) for row in self._keystore.select("SELECT value FROM meta WHERE name = ?", _HANDOVER)]
-        offers = [each for each in offers if self._changes.index_of(name_of(each).digest) is None]
+        offers = [each for each in _handovers(self._keystore) if self._changes.index_of(name_of(each).digest) is None]
         config, known = self._config, self._changes.roster
         while known is not None and known.version < self._roster.version:
             files = config.path(config.rosters) / f"{known.version + 1}.json", config.path(config.roster)

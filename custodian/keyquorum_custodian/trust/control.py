@@ -286,7 +286,7 @@ class Control:
         for step, mark in steps:
             # Data that left in a fork of the ledger would not come back when the fork ends. A kept mark has the index
             # 0: the word that set it can be valid in the new log without completing the transfer.
-            if not 0 < mark.index < self._changes.decided_size:
+            if not 0 < mark.index < self._changes.stated_size:
                 raise RefusedError(
                     Reason.LEDGER_UNWITNESSED,
                     f"too few custodians or witnesses have cosigned the transfer of {step.owner}",

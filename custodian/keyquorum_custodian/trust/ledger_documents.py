@@ -121,7 +121,7 @@ class LedgerDocuments:
         """Differs after a document or a roster was read, decided or kept. Most changes are about other things."""
         changes, decided = self._changes, self._changes.decided_size
         kept = [changes.kept(tag, size) for tag in self._tags for size in (0, decided)]
-        return changes.last_leaf(self._tags, MAX_INTEGER), changes.last_leaf(self._tags, decided), kept
+        return changes.last_leaf(self._tags, MAX_INTEGER), changes.last_leaf(self._tags, changes.stated_size), kept
 
     def _ledger_moved(self) -> None:
         if self._ledger_state() != self._compared:

@@ -87,6 +87,7 @@ class Rules:
         code["Requests"] = lambda disk, admin, kind: admin
         code["roster_before"] = lambda disk, roster: disk.older and disk.older.roster
         code["served_before"] = lambda disk, roster, me: disk.served_before
+        code["has_signed_handover"] = lambda disk, topic: True  # the search forges none
         self._decisions = code["Decisions"]
         self._confirmations = words["Confirmations"]
         self.run = lru_cache(maxsize=1 << 16)(self._run)

@@ -184,6 +184,14 @@ def change_roster(
     independent |= {each.name: each for each in witnesses}
     if witnesses_needed is None and len(independent) == len(current.independent):
         witnesses_needed = current.witnesses_needed
+    old_log, log = current.log_key, current.log_key if log_key is None else LogKeys.parse(log_key)
+    if current.cluster_id and log and old_log and log != old_log and log.origin == old_log.origin:
+        raise RefusedError(
+            Reason.LEDGER_ORIGIN,
+            "the new ledger has the origin of the present one, so custodians would refuse it",
+            actual=log.origin,
+            next_step="Use the keys that `keyquorum-coordinator ledger continue` writes.",
+        )
     roster = replace(
         current,
         version=current.version + 1,
@@ -197,7 +205,7 @@ def change_roster(
         operators=tuple(Operator(name, identity) for name, identity in everyone.items()),
         operator_threshold=current.operator_threshold if operator_threshold is None else operator_threshold,
         coordinator_tls=tuple(coordinator_tls) if coordinator_tls is not None else current.coordinator_tls,
-        log_key=current.log_key if log_key is None else LogKeys.parse(log_key),
+        log_key=log,
         log_url=current.log_url if log_url is None else log_url,
         independent=tuple(independent.values()),
         witnesses_needed=_needed(tuple(independent.values()), witnesses_needed),
