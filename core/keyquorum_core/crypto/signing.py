@@ -3,7 +3,7 @@
 Every identity has an Ed25519 key and an ML-DSA-65 key, and both must sign. Documents are stored and sent as DSSE v1
 envelopes. The signatures cover DSSE's pre-authentication encoding (PAE) of the exact payload bytes: Ed25519 (RFC 8032)
 first, then ML-DSA-65 (FIPS 204, pure, hedged, context ``keyquorum/v1``). The order of the signatures shows which
-algorithm each one uses. ``keyid`` is only a hint for people. Readers get exactly the bytes that were verified. Exact
+algorithm each one uses. ``keyid`` is a hint, and no proof. Readers get exactly the bytes that were verified. Exact
 formats: docs/spec/signatures.md.
 """
 
@@ -257,18 +257,18 @@ def sign_to_get_back(identity: Identity, payload_type: str, payload: bytes) -> b
     pair = identity.sign_pair(message)
     remember(identity.public.ed25519, message, pair[0])
     remember(identity.public.ml_dsa_65, message, pair[1])
-    return _envelope(payload_type, payload, _with_hints(identity, pair))
+    return _envelope(payload_type, payload, _with_hints(identity.public, pair))
 
 
 def sign_many(identities: Iterable[Identity], payload_type: str, payload: bytes) -> bytes:
     """Sign a payload with several identities. The envelope has two signatures of each: Ed25519, then ML-DSA-65."""
     message = pae(payload_type, payload)
-    signatures = [entry for each in identities for entry in _with_hints(each, each.sign_pair(message))]
+    signatures = [entry for each in identities for entry in _with_hints(each.public, each.sign_pair(message))]
     return _envelope(payload_type, payload, signatures)
 
 
-def _with_hints(identity: Identity, pair: tuple[bytes, bytes]) -> list[tuple[str, bytes]]:
-    hint = identity.public.fingerprint[:16]
+def _with_hints(signer: PublicIdentity, pair: tuple[bytes, bytes]) -> list[tuple[str, bytes]]:
+    hint = signer.fingerprint[:16]
     return [(f"{hint}/ed25519", pair[0]), (f"{hint}/ml-dsa-65", pair[1])]
 
 
@@ -453,27 +453,45 @@ def set_apart(
 
 
 def keep_signatures(
-    copies: Sequence[bytes], signers: Iterable[PublicIdentity], max_bytes: int = MAX_ENVELOPE
+    copies: Sequence[bytes],
+    signers: Iterable[PublicIdentity],
+    max_bytes: int = MAX_ENVELOPE,
+    *,
+    search: Iterable[PublicIdentity] = (),
 ) -> tuple[frozenset[PublicIdentity], bytes]:
     """Collect the valid signatures of ``signers`` over the first copy's payload, and drop all others.
 
     Returns those that signed, and one envelope. Unlike in :func:`merge`, a spoilt copy cannot displace a good
-    signature. Raises :class:`MalformedError`.
+    signature. An envelope has room for ``MAX_SIGNERS``, so the first of ``signers`` are preferred.
+
+    A pair is verified once, for the signer that its hint names. Only the signers that are also in ``search`` are tried
+    for the remaining pairs, so the sender of a copy must not choose them. Raises :class:`MalformedError`.
     """
     payload_type = peek_type(copies[0], "document", max_bytes)
     parsed = [_parse(each, payload_type, "document", max_bytes) for each in copies]
     payload = parsed[0][0]
     message = pae(payload_type, payload)
     pairs = sorted({pair for _, found in parsed for pair in zip(found[::2], found[1::2], strict=False)})
-    kept = {}
-    for signer in sorted(signers, key=lambda each: each.fingerprint):
-        hints = f"{signer.fingerprint[:16]}/ed25519", f"{signer.fingerprint[:16]}/ml-dsa-65"
-        # No signature covers the hints, so they only decide which pair is tried first.
-        for first, second in sorted(pairs, key=lambda pair: (pair[0][0], pair[1][0]) != hints):
-            if not signer.verifies(message, first[1], second[1]):
-                kept[signer] = (hints[0], first[1]), (hints[1], second[1])
+    wanted = list(dict.fromkeys(signers))
+    by_hint = {each.fingerprint[:16]: each for each in reversed(wanted)}
+    valid: dict[PublicIdentity, tuple[bytes, bytes]] = {}
+    remaining = []
+    for (hint, ed25519), (_, ml_dsa) in pairs:
+        named = by_hint.get(hint[:16])
+        if named is not None and not named.verifies(message, ed25519, ml_dsa):
+            valid.setdefault(named, (ed25519, ml_dsa))
+        else:
+            remaining.append((ed25519, ml_dsa))
+    # No signature covers the hints, so the coordinator could enter a document with false ones in the ledger.
+    for signer in set(search).intersection(wanted).difference(valid):
+        for pair in remaining:
+            if not signer.verifies(message, *pair):
+                valid[signer] = pair
                 break
-    return frozenset(kept), _envelope(payload_type, payload, [entry for pair in kept.values() for entry in pair])
+    kept = [each for each in wanted if each in valid][:MAX_SIGNERS]
+    kept.sort(key=lambda each: each.fingerprint)
+    signatures = [entry for each in kept for entry in _with_hints(each, valid[each])]
+    return frozenset(kept), _envelope(payload_type, payload, signatures)
 
 
 def open_multi(

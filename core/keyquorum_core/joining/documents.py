@@ -11,7 +11,7 @@ from typing import Final
 
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
 from keyquorum_core.ceremony.states import PLAN_LIFETIME
-from keyquorum_core.crypto.signing import PublicIdentity, keep_signatures, peek_payload, peek_type
+from keyquorum_core.crypto.signing import MAX_SIGNERS, PublicIdentity, keep_signatures, peek_payload, peek_type
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
@@ -25,6 +25,8 @@ __all__ = [
     "COORDINATORS_POLICY",
     "CUSTODIANS_POLICY",
     "MAX_DOCUMENT",
+    "MAX_PAYLOAD",
+    "MAX_STORED",
     "MEMBERS",
     "REFUSAL",
     "ROSTER",
@@ -35,6 +37,12 @@ __all__ = [
 ]
 
 MAX_DOCUMENT: Final = 4 << 20
+"""The largest envelope that every release reads, in bytes."""
+_SIGNATURES: Final = MAX_SIGNERS * (5 << 10)
+MAX_PAYLOAD: Final = (MAX_DOCUMENT - _SIGNATURES) * 3 // 4
+"""The largest payload of a new document. In base64 and with all signatures, it fits into :data:`MAX_DOCUMENT`."""
+MAX_STORED: Final = MAX_DOCUMENT + _SIGNATURES
+"""The largest envelope that is read. Release 0.2 added signatures to documents that had no room for them."""
 ROSTER: Final = "roster"
 CEREMONY: Final = "ceremony"
 MEMBERS: Final = "members"
@@ -93,9 +101,11 @@ class Document:
     @staticmethod
     def peek(envelope: bytes) -> Document:
         """The document in an envelope, NOT VERIFIED and so without signers. Raises :class:`KeyquorumError`."""
-        payload_type = peek_type(envelope, "document", MAX_DOCUMENT)
+        payload_type = peek_type(envelope, "document", MAX_STORED)
+        # Whatever is read here must still be readable with all signatures.
+        _limit_payload(envelope, MAX_DOCUMENT * 3 // 4)
         if payload_type == PLAN_TYPE:
-            plan = CeremonyPlan.parse(peek_payload(envelope, PLAN_TYPE, "order"))
+            plan = CeremonyPlan.parse(peek_payload(envelope, PLAN_TYPE, "order", MAX_STORED))
             slot = f"order to {plan.kind} {plan.key_id} epoch {plan.epoch} {plan.target}".strip()
             end = plan.created_at + PLAN_LIFETIME
             return Document(
@@ -153,10 +163,22 @@ class Document:
         """The digest of the change that this one replaces. Other documents have none."""
         return self.content.replaces if isinstance(self.content, Bulletin) else ""
 
-    def verified(self, rosters: Iterable[Roster], copies: Iterable[Document] = ()) -> Document:
-        """The document with exactly the valid signatures of these rosters' operators, here or on the ``copies``."""
-        operators = {operator.identity for roster in rosters for operator in roster.operators}
-        signers, envelope = keep_signatures([each.envelope for each in (self, *copies)], operators, MAX_DOCUMENT)
+    def require_room(self) -> None:
+        """Raises :class:`MalformedError` (``TOO_LARGE``) unless every release could read it with all signatures."""
+        _limit_payload(self.envelope, MAX_PAYLOAD)
+
+    def verified(
+        self, rosters: Iterable[Roster], copies: Iterable[Document] = (), *, search: Iterable[Roster] | None = None
+    ) -> Document:
+        """The document with exactly the valid signatures of these rosters' operators, here or on the ``copies``.
+
+        A signature without a true hint is found only for the rosters in ``search``, by default all. That costs one
+        check for each operator and signature. So leave out a roster that anyone could have invented.
+        """
+        operators = _operators(rosters)
+        searched = operators if search is None else _operators(search)
+        envelopes = [each.envelope for each in (self, *copies)]
+        signers, envelope = keep_signatures(envelopes, operators, MAX_STORED, search=searched)
         return replace(self, signers=signers, envelope=envelope)
 
     def signed_by(self, roster: Roster) -> tuple[str, ...]:
@@ -166,6 +188,23 @@ class Document:
     def missing(self, *rosters: Roster) -> int:
         """At least this many more operators must sign, to meet the threshold of each roster."""
         return max(0, *(each.operator_threshold - len(self.signed_by(each)) for each in rosters))
+
+
+def _operators(rosters: Iterable[Roster]) -> list[PublicIdentity]:
+    return [operator.identity for roster in rosters for operator in roster.operators]
+
+
+def _limit_payload(envelope: bytes, limit: int) -> None:
+    if len(envelope) * 3 // 4 <= limit:  # the payload is in base64
+        return
+    size = len(peek_payload(envelope, peek_type(envelope, "document", MAX_STORED), "document", MAX_STORED))
+    if size > limit:
+        raise MalformedError(
+            Reason.TOO_LARGE,
+            "the document is too large for the board, because its signatures need room too",
+            expected=f"a payload of at most {limit} bytes",
+            actual=f"{size} bytes",
+        )
 
 
 def _slot(bulletin: Bulletin) -> str:

@@ -47,7 +47,9 @@ class Register:
     def __init__(
         self, cluster: str, sponsor: Sponsor | None, settled: Iterable[bytes], offered: Iterable[bytes], now: int
     ) -> None:
-        known = sorted(map(Document.peek, settled), key=lambda each: each.version)
+        # Release 0.2 could store a roster with more signatures than any member can read.
+        known = [each for each in _readable(settled) if isinstance(each, Document)]
+        known.sort(key=lambda each: each.version)
         self.chain = [each for each in known if each.kind == ROSTER]
         """The rosters that are or were in force, the oldest first."""
         self.accepted = {each.slot: each for each in known if each.kind != ROSTER}
@@ -72,6 +74,10 @@ class Register:
         """The roster whose operators sign. Before the first one is in force, it is the sponsor's newest draft."""
         if self.authority is not None:
             self._read_others([each for each in newest_first if each[0].kind != ROSTER], self.authority, now)
+        # A refusal ends with what it refuses. Otherwise short-lived proposals could use up an operator's room.
+        present = {*self.requests, *(each.digest for each in (*self.chain, *self.accepted.values()))}
+        present.update(each.digest for each in self.proposals if each.kind != REFUSAL)
+        self.proposals = [each for each in self.proposals if each.kind != REFUSAL or each.body["refused"] in present]
 
     @property
     def roster(self) -> Roster | None:
@@ -97,6 +103,12 @@ class Register:
     def last(self, slot: str) -> Document | None:
         """The version that the next one of this slot replaces."""
         return self.chain[-1] if slot == ROSTER and self.chain else self.accepted.get(slot)
+
+    def require_room(self, document: Document) -> None:
+        """As :meth:`Document.require_room`. But new operators can sign a larger one that release 0.2 has accepted."""
+        last = self.last(document.slot)
+        if last is None or last.digest != document.digest:
+            document.require_room()
 
     def deciding(self, document: Document) -> list[Roster]:
         """The rosters whose thresholds a document must meet."""
@@ -132,7 +144,7 @@ class Register:
         return {
             name: read_refusal(each.body)[1]
             for each in self.proposals
-            if self.authority and each.kind == REFUSAL and read_refusal(each.body)[0] == digest
+            if self.authority and each.kind == REFUSAL and each.body["refused"] == digest
             for name in each.signed_by(self.authority)
         }
 
@@ -206,7 +218,9 @@ class Register:
                 # Old words must not lead to an old roster.
                 if not sponsor.may_begin_with(first.roster):
                     continue
-                first = first.verified([first.roster], copies)
+                # Anyone can invent a first roster, unless the sponsor's words cover it.
+                covered = [first.roster] if pinned or sponsor.roster else []
+                first = first.verified([first.roster], copies, search=covered)
                 if not first.missing(first.roster):
                     chain, proposals = _followed([first], rosters)
                     # The board could withhold signatures, so that the chain ends before the present roster.
@@ -264,11 +278,16 @@ def _followed(chain: list[Document], rosters: _Copies) -> tuple[list[Document], 
             # A successor must not take the member into another cluster.
             if first.roster.first_roster != last.roster.cluster_id:
                 continue
-            drafts.append(first.verified([last.roster, first.roster], copies))
+            # Anyone can invent a draft's operators, to cause work. So the present operators are checked first.
+            by_present = first.verified([last.roster], copies)
+            if not by_present.signers:
+                continue
+            agreed = [] if by_present.missing(last.roster) else [first.roster]
+            drafts.append(by_present.verified([last.roster, first.roster], [first, *copies], search=agreed))
         # Without the old operators, strangers could take over. Without the new ones, nobody might hold their keys.
         following = next((each for each in drafts if not each.missing(last.roster, each.roster)), None)
         if following is None:
-            return chain, [each for each in drafts if each.signed_by(last.roster)]
+            return chain, drafts
         chain = [*chain, following]
 
 
