@@ -14,7 +14,7 @@ from grpc_status import rpc_status
 
 from keyquorum_coordinator.board.store import Board
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.joining.documents import MAX_DOCUMENT
+from keyquorum_core.joining.documents import MAX_STORED
 from keyquorum_protos.v1 import board_pb2 as pb
 from keyquorum_protos.v1 import board_pb2_grpc as rpc
 from keyquorum_runtime.joining.board import MAX_MESSAGE
@@ -35,7 +35,7 @@ class _Service(rpc.BoardServicer):
     async def Read(self, request: pb.ReadBoardRequest, context: Any) -> pb.ReadBoardResponse:
         board = self._board
         items, moved_to = await self._checked(request.caller, context, lambda: (board.items, board.moved_to()))
-        answer, room = pb.ReadBoardResponse(listed=items, moved_to=moved_to), MAX_DOCUMENT
+        answer, room = pb.ReadBoardResponse(listed=items, moved_to=moved_to), MAX_STORED
         for digest in items.keys() - set(request.known):
             if len(items[digest]) <= room:
                 answer.items.append(items[digest])
@@ -43,7 +43,8 @@ class _Service(rpc.BoardServicer):
         return answer
 
     async def Post(self, request: pb.PostToBoardRequest, context: Any) -> pb.PostToBoardResponse:
-        await self._checked(request.caller, context, lambda: self._board.post(request.item, request.caller.ticket))
+        caller = request.caller
+        await self._checked(caller, context, lambda: self._board.post(request.item, caller.ticket, caller.invitation))
         return pb.PostToBoardResponse()
 
     async def Certify(self, request: pb.BoardPass, context: Any) -> pb.BoardCertificate:

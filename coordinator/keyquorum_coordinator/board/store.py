@@ -18,8 +18,8 @@ from keyquorum_coordinator.board.replicas import certify_replica, withdraw_repli
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
-from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, Document, read_members
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, ROSTER, Document, read_members
 from keyquorum_core.joining.link import Link, pin_of
 from keyquorum_core.joining.pools import replicas_in
 from keyquorum_core.joining.register import Register, peek_item
@@ -35,10 +35,15 @@ from keyquorum_runtime.tls.certificates import EARLY, TlsIdentity, self_signed
 
 __all__ = ["Board", "create_board"]
 
-_MAX_STRANGERS: Final = 256
+_MAX_STRANGERS: Final = 1024
+_REQUEST_BYTES: Final = MAX_BOARD // 4
+"""Requests get a quarter of the room, so that they cannot displace the operators' documents."""
+_LINK_SHARES: Final = 4
+_MEMBER_SHARES: Final = 16
 _MAX_REPLACED: Final = 64
 _MAX_PER_SIGNER: Final = 256
 _LISTED: Final = "list of members"
+_SENDERS: Final = "senders of requests"
 _NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. You keep your words."
 
 
@@ -60,6 +65,14 @@ def create_board(config: CoordinatorConfig, address: str, listen: str) -> None:
     pin = pin_of(ssl.PEM_cert_to_DER_cert(identity.certificate.decode()))
     link = Link(f"{host}:{listen.rpartition(':')[2]}", config.cluster, pin, bytes(20))
     make_request(config.directory, link, "coordinator", config.name, parts)
+
+
+def _full() -> RefusedError:
+    return RefusedError(
+        Reason.QUOTA,
+        "the coordinator's board is full",
+        next_step="Its admin removes the waiting requests with `keyquorum-coordinator link --replace`.",
+    )
 
 
 class Board:
@@ -105,25 +118,21 @@ class Board:
             if end <= time.time():
                 raise RefusedError(Reason.EXPIRED, f"the link expired at {utc(end)} UTC", next_step=_NEW_LINK)
 
-    def post(self, item: bytes, ticket: bytes = b"") -> None:
-        """Raises an error unless the item is on the board afterwards. ``ticket`` is the caller's secret."""
+    def post(self, item: bytes, ticket: bytes = b"", invitation: bytes = b"") -> None:
+        """Raises an error unless the item is on the board afterwards. ``ticket`` and ``invitation`` are from the
+        caller's pass, which :meth:`check` has accepted."""
         with self._lock:
             posted = peek_item(item)
-            full = sum(map(len, self.items.values())) + len(item) > MAX_BOARD
+            if sum(map(len, self.items.values())) + len(item) > MAX_BOARD:
+                raise _full()
             if isinstance(posted, JoinRequest):
                 self._require_own_ticket(posted, ticket)
-                requests = self.register.requests.values()
-                # Requests get a quarter of the room, so that they cannot displace the operators' documents.
-                full |= sum(len(each.encode()) for each in requests) + len(item) > MAX_BOARD // 4
-                full |= len(requests) - len(self._tickets) >= _MAX_STRANGERS
+                self._charge_request(posted, BoardPass(ticket=ticket, invitation=invitation))
             else:
+                self._require_room(posted)
+                posted = self._verified(posted)
                 self._require_quota(posted)
-            if full:
-                raise RefusedError(
-                    Reason.QUOTA,
-                    "the coordinator's board is full",
-                    next_step="Its admin removes the waiting requests with `keyquorum-coordinator link --replace`.",
-                )
+                item = posted.envelope
             found = self.learn(item)
             documents = (*found.chain, *found.accepted.values(), *found.proposals)
             if posted.digest not in {*found.requests, *(each.digest for each in documents)}:
@@ -199,13 +208,58 @@ class Board:
                 next_step="Remove joining.db from your folder, and join again. You get new words.",
             )
 
+    def _charge_request(self, posted: JoinRequest, caller: BoardPass) -> None:
+        """Counts a request against its caller's share. Otherwise one caller could keep all newcomers out."""
+        admitted = set(self.members().values())
+        # Operators restore the admitted requests that a board has lost.
+        if posted.digest in admitted or posted.digest in self.register.requests:
+            return
+        sizes = {each.digest: len(each.encode()) for each in (*self.register.requests.values(), posted)}
+        waiting = sizes.keys() - admitted
+        if len(waiting) > _MAX_STRANGERS or sum(sizes.values()) > _REQUEST_BYTES:
+            raise _full()
+        # A stranger can invent tickets, so all who have one link are one caller.
+        sender, shares = hashlib.sha256(caller.invitation).hexdigest(), _LINK_SHARES
+        if member := self._member(caller):
+            sender, shares = member.digest, _MEMBER_SHARES
+        noted = json.loads(self.memory.get(_SENDERS) or "{}") | {posted.digest: sender}
+        senders = {digest: noted[digest] for digest in waiting & noted.keys()}
+        own = [sizes[digest] for digest in senders if senders[digest] == sender]
+        if len(own) > _MAX_STRANGERS // shares or sum(own) > _REQUEST_BYTES // shares:
+            raise RefusedError(
+                Reason.QUOTA,
+                f"the board has no room for more requests from {member or 'this link'}",
+                next_step=_NEW_LINK,
+            )
+        self.memory.note(**{_SENDERS: json.dumps(senders).encode()})
+
+    def _require_room(self, posted: Document) -> None:
+        try:
+            self.register.require_room(posted)
+        except MalformedError as error:
+            # An inbox of release 0.2 posts its documents again at each look, and survives only this type of error.
+            raise StateError(error.reason, error.message, expected=error.expected, actual=error.actual) from None
+
+    def _verified(self, posted: Document) -> Document:
+        """The document with its valid signatures and those on the board. A caller's signatures count only with true
+        hints, so that the work does not grow with the number of operators."""
+        register = self.register
+        if register.authority is None:
+            return posted
+        known = (*register.chain, *register.accepted.values(), *register.proposals)
+        copies = [each for each in known if each.digest == posted.digest]
+        # A stranger's roster is not worth the check of the operators that it has invented.
+        if register.roster and posted.kind == ROSTER:
+            by_present = posted.verified([register.roster], copies, search=())
+            if not by_present.signers:
+                return by_present
+        return posted.verified(register.deciding(posted), copies, search=())
+
     def _require_quota(self, posted: Document) -> None:
         """A proposal needs one signer with room. Otherwise one operator could fill the board against its removal."""
         register, roster = self.register, self.register.authority
         if roster is None:
             return
-        known = (*register.chain, *register.accepted.values(), *register.proposals)
-        posted = posted.verified(register.deciding(posted), [each for each in known if each.digest == posted.digest])
         signers = posted.signed_by(roster)
         if not signers or not posted.missing(roster):  # the register drops a document without signers
             return
@@ -213,9 +267,15 @@ class Board:
         others = [each for each in register.proposals if each.digest != posted.digest and each.missing(roster)]
         # Refusals count separately, so that an operator who refuses a flood can still propose.
         others = [each for each in others if (each.kind == REFUSAL) == (posted.kind == REFUSAL)]
+        counted = others
+        if posted.kind == REFUSAL:  # an operator who refuses one author's flood can still refuse other documents
+            authors: dict[object, object] = {each.digest: each.signed_by(roster) for each in register.proposals}
+            refused = authors.get(posted.body["refused"])
+            counted = [each for each in others if authors.get(each.body["refused"]) == refused]
         for name in signers:
-            sizes = [len(each.envelope) for each in others if name in each.signed_by(roster)]
-            if len(sizes) < _MAX_PER_SIGNER and sum(sizes) <= room:
+            count = sum(name in each.signed_by(roster) for each in counted)
+            size = sum(len(each.envelope) for each in others if name in each.signed_by(roster))
+            if count < _MAX_PER_SIGNER and size <= room:
                 return
         raise RefusedError(
             Reason.QUOTA,
