@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from keyquorum.admin.inbox.custodians import as_operator, newest_changes, outcomes
 from keyquorum.admin.inbox.effects import Consequence
-from keyquorum.admin.inbox.items import MAX_SKIP, REQUEST, Item, OperatorView, State
+from keyquorum.admin.inbox.items import MAX_SKIP, REQUEST, Item, OperatorView, State, is_too_late
 from keyquorum.admin.inbox.joining import key_file, update_profile
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
@@ -22,7 +22,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, peek_payload, peek_type, sign
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import (
-    MAX_DOCUMENT,
+    MAX_STORED,
     MEMBERS,
     REFUSAL,
     ROSTER,
@@ -160,7 +160,8 @@ class Inbox:
     def refuse(self, digest: str, reason: str) -> None:
         """Tells the others that this operator will not sign. This is not a veto, and does not withdraw a signature."""
         with self._lock:
-            if self.item(digest).state == "complete":
+            view, item = self._find(digest)
+            if item.state == "complete":
                 raise StateError(Reason.STATE, "enough operators have signed it", next_step="Propose a newer version.")
             body, now = {"refused": digest, "reason": reason}, int(time.time())
             read_refusal(body)
@@ -168,7 +169,12 @@ class Inbox:
                 Bulletin(self.request.cluster, REFUSAL, 1, now, now + 365 * _DAY, body), [self._key()]
             )
             self._decide(digest, b"refused")
-            self._send(signed)
+            try:
+                self._send(signed)
+            except StateError:
+                # The board takes no refusal of a document that it lacks. A later look restores both.
+                if item.kind == REQUEST or view.documents[digest].envelope in self._member.shown:
+                    raise
 
     def postpone(self, digest: str, seconds: int = _DAY) -> None:
         """Hides an item for a time. The other operators are not told."""
@@ -179,9 +185,13 @@ class Inbox:
         """Puts a roster, bulletin or order into the inboxes. At least one operator must have signed it."""
         with self._lock:
             document = Document.peek(envelope)
-            roster = self.view().register.roster
+            register = self.view().register
+            register.require_room(document)
+            roster = register.roster
             if roster is not None and isinstance(document.content, Bulletin):
                 check_cluster_id(document.content, roster.cluster_id)
+            if roster is not None:  # a file needs no hints, but the board does
+                envelope = document.verified(register.deciding(document), search=[roster]).envelope
             self._send(envelope)
             return self.item(document.digest)
 
@@ -250,7 +260,7 @@ class Inbox:
             self._member.board.post(item)
         except KeyquorumError as error:
             # An item that is outdated, or has no room, must not close the inbox.
-            if not isinstance(error, StateError) and error.reason is not Reason.QUOTA:
+            if not isinstance(error, StateError) and error.reason not in (Reason.QUOTA, Reason.TOO_LARGE):
                 raise
 
     def _ask_custodians(self, known: Register) -> dict[str, Document] | None:
@@ -268,13 +278,14 @@ class Inbox:
 
     def _propose(self, view: OperatorView, document: Document) -> Item:
         self._check(view, document)
-        payload_type = peek_type(document.envelope, "document", MAX_DOCUMENT)
-        payload = peek_payload(document.envelope, payload_type, "document", MAX_DOCUMENT)
+        payload_type = peek_type(document.envelope, "document", MAX_STORED)
+        payload = peek_payload(document.envelope, payload_type, "document", MAX_STORED)
         self._send(sign(self._key(), payload_type, payload))
         self._decide(document.digest, b"")
         return self.item(document.digest)
 
     def _check(self, view: OperatorView, document: Document) -> None:
+        view.register.require_room(document)
         if document.issued_at > time.time() + MAX_AHEAD:
             raise RefusedError(
                 Reason.NOT_YET_VALID,
@@ -288,6 +299,7 @@ class Inbox:
                 next_step="Refuse it. Its author can make it again from the version in force.",
             )
         if document.kind == ROSTER:
+            _require_open_version(view.register, document)
             for other in view.signed(ROSTER):
                 if other.digest != document.digest and self._decided(other.digest) != "refused":
                     raise _second_roster(other)
@@ -301,7 +313,14 @@ class Inbox:
                     expected=f"version {last.version + 1}",
                     next_step="Refuse it. Its author can make it again from the version in force.",
                 )
-            if document.version > (last.version if last else 0) + MAX_SKIP:
+            # It would be complete, but void. The version in force can still need the signatures of new operators.
+            if is_too_late(document.content) and not (last and last.digest == document.digest):
+                raise RefusedError(
+                    Reason.EXPIRED,
+                    f"{document.title} could enter the ledger only until {utc(document.content.last_moment)} UTC",
+                    next_step="Check your clock. If it is right, refuse the document.",
+                )
+            if document.version > view.complete_version(document.slot) + MAX_SKIP:
                 raise RefusedError(Reason.BULLETIN, f"{document.title} skips too many versions", next_step="Refuse it.")
             if document.kind == MEMBERS:
                 view.require_true_digests(read_members(document.body))
@@ -323,6 +342,13 @@ class Inbox:
                 next_step="Compare the words again. If they are right, someone else made this request: refuse it.",
             )
         base, now = self._latest(view, MEMBERS), int(time.time())
+        # The operator sees only the request, but signs the whole list.
+        if base and view.is_unseen(base):
+            raise StateError(
+                Reason.STATE,
+                f"{base.title} is not in the ledger yet, and you have not signed it",
+                next_step="Repeat this when `keyquorum sign --all` says that it is in force.",
+            )
         body = {**(base.body if base else {}), str(request): digest}
         made = Bulletin(request.cluster, MEMBERS, view.next_version(MEMBERS), now, now + 365 * _DAY, body)
         return self._propose(view, Document.peek(sign_bulletin(view.as_change(made), ())))
@@ -371,19 +397,26 @@ def remember_roster(profile: Path, installed: bytes, envelope: bytes, signers: I
     if not memory.begun or memory.request.role != "operator":
         return
     document, known, identities = Document.peek(envelope), memory.learn(installed=installed), set(signers)
-    for other in (*known.chain, *known.proposals):
+    _require_open_version(known, document)
+    for other in known.proposals:
         if other.title != document.title or other.digest == document.digest:
             continue
-        if other in known.chain:
-            raise RefusedError(
-                Reason.ROSTER,
-                f"another {other.title} is complete already",
-                next_step="Run `keyquorum sign --all`, so that your profile follows it. Then repeat this command.",
-            )
         if other.signers & identities and memory.get(f"decision {other.digest}") != b"refused":
             raise _second_roster(other)
     memory.learn([envelope])
     memory.note(**{f"decision {document.digest}": b""})
+
+
+def _require_open_version(known: Register, roster: Document) -> None:
+    """A complete roster ends all proposals of its version, and so the memory of who has signed them."""
+    if any(each.digest == roster.digest for each in known.chain):
+        return
+    if known.chain and roster.version <= known.chain[-1].version:
+        raise RefusedError(
+            Reason.ROSTER,
+            f"another {roster.title} is complete already",
+            next_step="Run `keyquorum sign --all`, so that your profile follows it. Then repeat this command.",
+        )
 
 
 def _second_roster(other: Document) -> RefusedError:

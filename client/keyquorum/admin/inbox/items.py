@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Final, Literal
@@ -17,12 +18,17 @@ from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_runtime.joining.differences import differences
 
-__all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView"]
+__all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView", "is_too_late"]
 
 State = Literal["waiting", "postponed", "refused", "signed", "superseded", "complete"]
 REQUEST: Final = "certificate-request"
 MAX_SKIP: Final = 1000
-"""An operator signs no bulletin that is more versions than this ahead of the one in force."""
+"""An operator signs no bulletin that is more versions than this ahead of the newest complete one."""
+
+
+def is_too_late(change: Bulletin) -> bool:
+    """Whether the last moment at which this change could enter the ledger has passed."""
+    return 0 < change.last_moment < time.time()
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +119,9 @@ class OperatorView:
         if not last.cluster_id:  # it stays in force until the first change
             return newest or last
         digest = newest.digest if newest else ""
-        return last if last.digest == digest or on_its_way(last.content, digest) else newest
+        if last.digest == digest:
+            return last
+        return last if on_its_way(last.content, digest) and not is_too_late(last.content) else newest
 
     def members(self) -> dict[str, str]:
         """As :meth:`Register.members`, but from :meth:`base`. An older list would bring back removed members."""
@@ -126,6 +134,18 @@ class OperatorView:
             return False
         newest = self.in_ledger.get(document.slot)
         return newest is None or newest.digest != document.digest
+
+    def is_unseen(self, complete: Document) -> bool:
+        """Whether the ledger lacks this change, and only other operators have signed it."""
+        return self.awaits_ledger(complete) and self._identity not in complete.signers
+
+    def _predecessor(self, change: Document) -> Document | None:
+        """The version that a change names, if it is safe to show only the difference from it."""
+        # Never a proposal: its author could supersede it, so that no inbox shows what it has added.
+        for each in ((self.in_ledger or {}).get(change.slot), self.base(change.slot)):
+            if each and each.digest == change.replaces and not self.is_unseen(each):
+                return each
+        return None
 
     def can_enter(self, complete: Document) -> bool:
         """Whether the custodians have stated that the ledger lacks this change, and could still take it."""
@@ -226,8 +246,7 @@ class OperatorView:
         if not document.cluster_id:
             return differences(last, document, register)
         # Only the named predecessor is safe to compare with: against any other one, a rollback could look like nothing.
-        known = (*self.documents.values(), *(self.in_ledger or {}).values())
-        before = next((each for each in known if (each.slot, each.digest) == (document.slot, document.replaces)), None)
+        before = self._predecessor(document)
         notes = []
         if self.is_stale(document):
             notes.append("  It does NOT replace the version in force. It is void, unless its predecessor enters first.")
@@ -274,13 +293,17 @@ class OperatorView:
         """The proposals for a slot that have this operator's signature."""
         return [each for each in self.register.proposals if each.slot == slot and self._identity in each.signers]
 
+    def complete_version(self, slot: str) -> int:
+        """The highest version that enough operators have signed. The board takes no lower one, even if it is void."""
+        return max(each.version if each else 0 for each in (self.register.last(slot), self.base(slot)))
+
     def next_version(self, slot: str) -> int:
         """A bulletin's next version. It also follows the proposals, so that they cannot replace it later."""
-        last, base = (each.version if each else 0 for each in (self.register.last(slot), self.base(slot)))
+        base = self.complete_version(slot)
         # One operator could propose a version whose successor no one may sign.
         proposed = [each.version for each in self.proposals(slot) if each.version < base + MAX_SKIP // 2]
         signed = [min(each.version, base + MAX_SKIP - 1) for each in self.signed(slot)]
-        return 1 + max(last, base, *proposed, *signed)
+        return 1 + max([base, *proposed, *signed])
 
     def item(self, document: Document) -> Item:
         """A document as this operator's inbox shows it."""
