@@ -10,6 +10,9 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Final, Protocol
 
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+
 from keyquorum.admin.operators.revocations import HeldRevocations
 from keyquorum.admin.operators.rosters import SignedRoster, change_roster, cosign_roster
 from keyquorum.admin.status.cluster import ClusterStatus
@@ -22,6 +25,7 @@ from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, RosterCustodian, open_card, peek_roster
 from keyquorum_core.revocations import NOTHING
 from keyquorum_runtime.timestamps import utc
+from keyquorum_runtime.tls.pairs import encoded_key
 
 __all__ = [
     "Change",
@@ -157,8 +161,16 @@ def _keys(entry: RosterCustodian) -> dict[str, set[object]]:
         "identity": {entry.identity.ed25519, entry.identity.ml_dsa_65},
         "HPKE key": {entry.hpke},
         "witness keys": {key.public for key in entry.witness_key.pair},
-        "TLS certificate": {entry.tls_certificate},
+        "TLS certificate": _tls_keys(entry.tls_certificate),
     }
+
+
+def _tls_keys(pem: str) -> set[object]:
+    """The public keys in a PEM text. A stolen key could return with other line breaks, or in a new certificate."""
+    try:
+        return {encoded_key(each.public_key()) for each in x509.load_pem_x509_certificates(pem.encode())}
+    except (ValueError, x509.InvalidVersion, UnsupportedAlgorithm):  # a damaged certificate must be replaceable
+        return {"".join(pem.split())}
 
 
 @dataclass(frozen=True, slots=True)
