@@ -5,6 +5,7 @@ Custodians apply a revocation as soon as they receive it.
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -21,6 +22,7 @@ from keyquorum.cli.ui.durations import duration
 from keyquorum_core.errors import Reason, RefusedError, StateError
 
 if TYPE_CHECKING:
+    from keyquorum.admin.operators.lineage import Lineage
     from keyquorum.admin.operators.revocations import HeldRevocations
     from keyquorum.cluster.profile import Profile
     from keyquorum_core.operators.bulletin import Bulletin
@@ -242,6 +244,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         lineage = replace(lineage, given=previous)
         if lineage.cluster_id and not previous.cluster_id:
             note_unknown_origin(wish.base)
+    me = found.principal("operator")
     present, waits = None, False
     if wish.base is None and not wish.offline:
         with output.client_of(profile, passphrase_file) as client:
@@ -253,10 +256,15 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         # A proposal that still waits is part of the next one, which would otherwise drop its entries.
         latest = inbox.latest("revocations") if inbox else None
         if latest and (previous is None or latest.version > previous.version):
-            previous, waits = peek_bulletin(latest.envelope), bool(inbox and inbox.item(latest.digest).missing)
-            _end_if_proposed(wish, (subject, *also), present.in_ledger, Revocations.read(previous))
+            previous = replace(peek_bulletin(latest.envelope), signers=latest.signed_by(found.roster))
+            waits = bool(inbox and inbox.item(latest.digest).missing)
+            # A void list is no proposal, and must not keep its subjects from being revoked.
+            if waits or _follows(previous, lineage):
+                _end_if_proposed(wish, (subject, *also), present.in_ledger, Revocations.read(previous))
+        if previous is not None and lineage.cluster_id:
+            reviewed, lineage = _reviewed(previous, present, me.name, waits=waits, as_json=as_json)
+            previous, waits = reviewed, waits and reviewed is previous
     ask = output.passphrase_source(passphrase_file)
-    me = found.principal("operator")
     signers = [unlock(me.key_file, "operator", me.name, ask)]
     signers += [unlock(path, "operator", None, ask) for path in wish.keys]
     now = int(time.time())
@@ -327,6 +335,83 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         details = {**held.confirmation.missing, "outcome": str(held.confirmation.outcome)}
         raise StateError(Reason.EXISTS, message, actual=wish.subject[:200], next_step=step, details=details)
     _show_sent(before, held, as_json)
+
+
+def _follows(listed: Bulletin, lineage: Lineage) -> bool:
+    """Whether a list has the predecessor that the next one would name, and can still enter the ledger."""
+    from keyquorum.admin.inbox.items import is_too_late
+
+    given = lineage.given
+    newest = given.digest if given and given.cluster_id else ""
+    return listed.replaces == newest and not is_too_late(listed)
+
+
+def _reviewed(
+    newest: Bulletin, present: HeldRevocations, operator: str, *, waits: bool, as_json: bool
+) -> tuple[Bulletin, Lineage]:
+    """The list that the next one is built on, and the next one's lineage. Shows the entries that the ledger lacks.
+
+    One operator could get a void list completed, so that this command brings its entries into force.
+    """
+    from keyquorum.admin.operators.lineage import on_its_way
+    from keyquorum_core.revocations import Revocations
+
+    lineage = present.lineage
+    follows = _follows(newest, lineage)
+    # This operator has seen exactly this difference.
+    if follows and operator in newest.signers:
+        return newest, lineage
+    lacking = _lacking(present.in_ledger, Revocations.read(newest))
+    if not lacking:
+        return newest, lineage
+    show_changes(f"The ledger lacks these entries of {newest.name}", "", lacking, err=True)
+    enters = follows and not waits and bool(newest.cluster_id) and on_its_way(newest, newest.replaces)
+    # A successor is void until its predecessor is in the ledger, so it cannot bring these entries into force.
+    if enters or lineage.given is newest:
+        output.note("That list is complete. Yours keeps its entries, and counts only after it has entered the ledger.")
+        return newest, replace(lineage, given=newest)
+    if sys.stdin.isatty() and not as_json:
+        if typer.confirm("Sign these entries too?", err=True):
+            return newest, lineage
+        output.note("You can cancel them. That lifts these revocations, also where an admin has installed them.")
+        if typer.confirm("Cancel these entries?", err=True):
+            return _cancelled(newest, present), lineage
+    raise RefusedError(
+        Reason.APPROVAL,
+        f"nothing was signed, because {newest.name} has entries that the ledger lacks",
+        next_step="Run the command in a terminal and without --json. Then keep these entries, or cancel them.",
+    )
+
+
+def _cancelled(void: Bulletin, present: HeldRevocations) -> Bulletin:
+    """The ledger's entries under the version of a void list. That list's other revocations become lifts, because a
+    coordinator that holds it refuses a successor that only leaves them out."""
+    from keyquorum_core.revocations import Revocations
+
+    revoked, lifted = present.in_ledger.revoked, dict(present.in_ledger.lifted)
+    for name, entry in Revocations.read(void).revoked.items():
+        if name in revoked:
+            continue
+        if name not in lifted or lifted[name].at < entry.at:
+            lifted[name] = replace(entry, reason="never entered the ledger")
+    body = {
+        "revoked": [each.as_json() for _, each in sorted(revoked.items())],
+        "lifted": [each.as_json() for _, each in sorted(lifted.items())],
+    }
+    given = present.lineage.given
+    return replace(void, body=body, cluster_id=present.lineage.cluster_id, replaces=given.digest if given else "")
+
+
+def _lacking(in_force: Revocations, listed: Revocations) -> tuple[str, ...]:
+    """A line for each entry that is not in force in this form. Dates count: they decide whether a lift applies."""
+    from keyquorum_runtime.timestamps import moment
+
+    return tuple(
+        f"+ {verb} {each.target} {each.subject} since {moment(each.at)}: {each.reason!r}"
+        for verb, old, new in (("revoke", in_force.revoked, listed.revoked), ("lift", in_force.lifted, listed.lifted))
+        for name, each in sorted(new.items())
+        if old.get(name) != each
+    )
 
 
 def _end_if_proposed(wish: _Wish, subjects: Sequence[str], in_force: Revocations, proposed: Revocations) -> None:
