@@ -60,7 +60,8 @@ async def is_own(session: Session, identity: PublicIdentity) -> bool:
     """Whether this is the caller's identity, or one from which the caller has inherited the name that it acts for."""
     me, changes = await session.unlocked("owner"), session.changes("owner")
     own = me.owner_identity
-    if identity == own or identity in session.inherited:
+    inherited = session.inherited
+    if identity == own or identity in inherited:
         return True
     if changes is None:
         return False
@@ -70,7 +71,7 @@ async def is_own(session: Session, identity: PublicIdentity) -> bool:
     steps = await follow_stated(walk_inheritance(me.name, identity.fingerprint), partial(_meaning, changes))
     if all(each.heir_fingerprint != own.fingerprint for each in steps):
         return False
-    session.inherited.add(identity)
+    inherited.add(identity)
     return True
 
 

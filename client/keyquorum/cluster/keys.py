@@ -53,6 +53,7 @@ __all__ = [
     "record",
     "require_not_erased",
     "require_real",
+    "unproven",
 ]
 
 _KEPT = 64
@@ -390,10 +391,26 @@ def require_real(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum, 
 
 async def require_not_erased(connection: Connection, profile: Profile, known: KeyRecord) -> None:
     """Raise ``KEY_STATE`` or ``NO_QUORUM`` unless a quorum states now that the epoch is not erased."""
-    statements, topic = await _ask(connection, profile, [known]), epoch_topic(known.key_id, known.epoch)
+    _require_not_erased(known, await _ask(connection, profile, [known]))
+
+
+async def unproven(connection: Connection, profile: Profile, records: Sequence[KeyRecord]) -> dict[str, KeyquorumError]:
+    """By the certificate's digest, why no quorum states one of these epochs as real and not erased."""
+    problems = {}
+    for first in range(0, len(records), step := MAX_ASKED // 3):
+        statements = await _ask(connection, profile, some := records[first : first + step])
+        for each in some:
+            try:
+                _require_not_erased(_as_stated(each, statements, profile)[0], statements)
+            except KeyquorumError as error:
+                problems[each.certificate_sha256] = error
+    return problems
+
+
+def _require_not_erased(known: KeyRecord, statements: Statements) -> None:
+    tag = epoch_topic(known.key_id, known.epoch).tag
     about = f"whether epoch {known.epoch} of key {known.key_id} is erased"
-    is_erased = statements.agreed(about, lambda each: _has_erased(each.topic(topic.tag)))
-    if is_erased or known.state == "destroyed":
+    if statements.agreed(about, lambda each: _has_erased(each.topic(tag))) or known.state == "destroyed":
         raise RefusedError(Reason.KEY_STATE, f"key {known.key_id} epoch {known.epoch} was destroyed")
 
 

@@ -23,7 +23,7 @@ from keyquorum_core.changes import real_epochs
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.operators.roster import require_in_date
+from keyquorum_core.operators.roster import Roster, require_in_date
 from keyquorum_runtime.rpc.claimed import ignored, to_verify
 
 if TYPE_CHECKING:
@@ -38,6 +38,16 @@ __all__ = ["CONFIRM_GRACE", "Session"]
 CONFIRM_GRACE = 3.0
 """Seconds to wait for more answers that confirm a key, once there are enough answers to use it."""
 _LOOK_SECONDS = 300  # between two questions that only look for a newer roster
+
+
+class _Learned:
+    """What the custodians of one roster have stated."""
+
+    def __init__(self, roster: Roster) -> None:
+        self.roster = roster
+        self.certificates: dict[str, KeyRecord] = {}
+        self.delegates = KnownDelegates()
+        self.inherited: set[PublicIdentity] = set()
 
 
 class Session:
@@ -62,10 +72,8 @@ class Session:
         self._connections: dict[str, Connection] = {}
         self._unlocked: dict[str, LoadedKeys] = {}
         self._unlocking = asyncio.Lock()  # simultaneous calls ask for the passphrase once
-        self.certificates: dict[str, KeyRecord] = {}  # verified epochs, by the digest of their certificate
-        self.delegates = KnownDelegates()
+        self._learned = _Learned(profile.roster)
         self.recipients = Recipients()
-        self.inherited: set[PublicIdentity] = set()  # retired identities whose heir the owner is
         self.other_id: dict[str, str] = {}  # the two ids of each verified file, until they are deregistered
 
     async def __aenter__(self) -> Self:
@@ -83,6 +91,27 @@ class Session:
         connections, self._connections = self._connections, {}
         for connection in connections.values():
             await connection.close()
+
+    def _believed(self) -> _Learned:
+        """Earlier custodians could have lied while the coordinator hid their successors. So a caller gets a
+        collection from here before it asks them, and adds their answer to that one."""
+        if self._learned.roster is not self.profile.roster:
+            self._learned = _Learned(self.profile.roster)
+        return self._learned
+
+    @property
+    def certificates(self) -> dict[str, KeyRecord]:
+        """Verified epochs, by the digest of their certificate."""
+        return self._believed().certificates
+
+    @property
+    def delegates(self) -> KnownDelegates:
+        return self._believed().delegates
+
+    @property
+    def inherited(self) -> set[PublicIdentity]:
+        """Retired identities whose heir the owner is."""
+        return self._believed().inherited
 
     @property
     def connected(self) -> bool:
@@ -167,24 +196,26 @@ class Session:
         """One epoch of a key in its present state, by default the newest."""
         if epoch is None:
             return await self.newest(self.connection(), key_id)
+        certificates = self.certificates
         record = await keyring.get_key(self.connection(), self.profile, key_id, epoch, quorum_first=True)
-        self.certificates[record.certificate_sha256] = record
+        certificates[record.certificate_sha256] = record
         return record
 
     async def newest(self, connection: Connection, key_id: str, *, confirmed: bool = True) -> KeyRecord:
         """The newest epoch of a key. Raises :class:`RefusedError` (``EPOCH``) if this session has seen a later one,
         and as :func:`~keyquorum.cluster.keys.get_confirmed` if it must be ``confirmed``."""
-        known = [each.epoch for each in self.certificates.values() if each.key_id == key_id]
+        certificates = self.certificates
+        known = [each.epoch for each in certificates.values() if each.key_id == key_id]
         record = await (keyring.get_confirmed if confirmed else keyring.get_key)(connection, self.profile, key_id)
         # With an older roster, this memory is all that speaks against a coordinator that goes back to a stolen epoch.
-        if record.epoch < max(known, default=0):
+        if record.epoch < max(known, default=0) and certificates is self.certificates:
             raise RefusedError(
                 Reason.EPOCH,
                 f"the coordinator calls epoch {record.epoch} of key {key_id} the newest, but there is a later one",
                 expected=max(known),
                 actual=record.epoch,
             )
-        self.certificates[record.certificate_sha256] = record
+        certificates[record.certificate_sha256] = record
         return record
 
     async def for_new_job(self, connection: Connection, key_id: str) -> KeyRecord:
@@ -204,10 +235,10 @@ class Session:
     async def certified(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord:
         """One epoch with its verified certificate, which never changes and is cached. Raises :class:`StateError`
         (``EPOCH``) if there is no such epoch."""
-        known = self._known(key_id, epoch)
+        certificates, known = self.certificates, self._known(key_id, epoch)
         if known is None:
             known = await keyring.get_key(connection, self.profile, key_id, epoch)
-            self.certificates[known.certificate_sha256] = known
+            certificates[known.certificate_sha256] = known
         return known
 
     def _known(self, key_id: str, epoch: int) -> KeyRecord | None:

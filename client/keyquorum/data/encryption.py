@@ -99,6 +99,8 @@ async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: P
             expected=f"an epoch after {found.epoch}",
             actual=target.epoch,
         )
+    if session.profile.roster.cluster_id:  # custodians that are no quorum today could have all its seeds
+        target.require_rule_of(session.profile)
 
     async def write(body: BodyCheck | None) -> DataFile:
         if found.sealed is not None:

@@ -90,6 +90,8 @@ async def derive(
     connection = session.connection("owner")
     await session.keep_up(key)
     record = await session.certified(connection, key, epoch)
+    if new_data and session.profile.roster.cluster_id:  # the roster may have changed just now
+        record.require_rule_of(session.profile)
     which = OwnKey(record.certificate_sha256, owner.name, purpose, name, key, epoch)
     remembered = KnownKeys(session.profile.state_dir)
     known = await remembered.confirmed(which)
@@ -152,11 +154,12 @@ async def with_epoch(
     """
     if epoch is None and session.profile.roster.cluster_id:
         return await _with_newest(session, key, look_up, ask)
-    known = [each.epoch for each in session.certificates.values() if each.key_id == key and epoch in (None, each.epoch)]
+    certificates = session.certificates
+    known = [each.epoch for each in certificates.values() if each.key_id == key and epoch in (None, each.epoch)]
     early = asyncio.create_task(ask(epoch=max(known))) if known else None
     try:
         found = await look_up()
-        session.certificates[found.certificate_sha256] = found
+        certificates[found.certificate_sha256] = found
         if epoch is None:
             await session.check_usable(found)
         if early is not None and found.epoch == max(known):

@@ -109,6 +109,8 @@ def _keys(
         if (epoch := settings.epoch) is None:
             newest = client.key(settings.key)
             newest.require_confirmed()
+            if client.profile.roster.cluster_id:
+                newest.require_rule_of(client.profile)
             epoch = newest.epoch
         derived = client.derive_key(
             "tokenize",

@@ -253,6 +253,9 @@ class SealingKey:
                 next_step=f"Ask for a new file: keyquorum key export {self.key_id} --out FILE. If the file is newer"
                 " than your profile, run `keyquorum roster follow`.",
             )
+        # Endorsements do not name the roster, so anyone can give them one from before the upgrade.
+        if present.cluster_id and not self.roster.cluster_id:
+            self.require_confirmed()
 
 
 def _committee(roster: Roster) -> object:

@@ -18,14 +18,14 @@ from keyquorum.console.holdings import HoldingPages
 from keyquorum.data import key_requests
 from keyquorum_core.changes.statement import Statement
 from keyquorum_core.crypto.hpke import seal
-from keyquorum_core.derivation import key_check, purpose_key, root
+from keyquorum_core.derivation import Combiner, encode_contributions, key_check, purpose_key, root
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.ciphertext import NONCE_BYTES, SlotKey, epoch_of
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest
-from keyquorum_core.release.protocol import Leaf, share_info, sign_answer
+from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
 from keyquorum_core.release.slots import SLOT_BYTES, encode_columns
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_protos.v1 import changes_pb2, outlook_pb2
@@ -103,37 +103,49 @@ def caller(client):
     return Mock(client=AsyncMock(return_value=client))
 
 
-def answer_with_zeros(scene, client, rule):
-    """The coordinator asks only the liars about epoch 1. They use no seed. The real ledger gets no leaf."""
-    committee, keys = scene.committee, client._session.connection("owner").keys
-    honest = keys.Derive
+def zeros(scene, keys, rule, epoch):
+    """Only the liars answer for this epoch, with zeros. Returns the keys that the attacker computes."""
+    c, honest, known = scene.committee, keys.Derive, []
 
     def derive(message, **options):
         payload = b64decode(json.loads(message.request)["payload"])
         request = KeyRequest.parse(payload)
-        if request.epoch != 1:
+        if request.epoch != epoch:
             return honest(message, **options)
         binding, to = SignedRequest(request, payload).binding(), request.owner_hpke
-        named = binding.job_id, binding.subject.hex(), hashlib.sha256(to).hexdigest(), Leaf.NO_EVIDENCE, "key-1", 1
+        named = binding.job_id, binding.subject.hex(), hashlib.sha256(to).hexdigest(), Leaf.NO_EVIDENCE, "key-1", epoch
         leaf = Leaf(*named, int(time.time()), "owner", slots=request.slot_count)
-        proof = MemoryLog(committee.log, time.time).shown(leaf.to_bytes())
-        events = [pb.AnswerEvent(leaf=leaf.to_bytes(), leaf_proof=proof)]
+        events = [pb.AnswerEvent(leaf=leaf.to_bytes(), leaf_proof=MemoryLog(c.log, time.time).shown(leaf.to_bytes()))]
+        own = Combiner(rule, binding.context())
         for name in LIARS:
-            window = committee.nodes[name].windows.current()
-            plain = encode_columns(dict.fromkeys(rule.indices_of(name), bytes(32 * request.slot_count)))
+            window = c.nodes[name].windows.current()
+            parts = dict.fromkeys(rule.indices_of(name), bytes(32))
+            own.add(name, parts)
+            if request.slot_count:
+                plain = encode_columns(dict.fromkeys(parts, bytes(32 * request.slot_count)))
+            else:
+                plain = bytes(_TERMS.size) + encode_contributions(parts)
             sealed = seal(to, plain, share_info(leaf.hash(), name, to))
-            made = sign_answer(window.answer_key, binding.subject, leaf.hash(), name, "key-1", 1, window.number, sealed)
+            made = sign_answer(
+                window.answer_key, binding.subject, leaf.hash(), name, "key-1", epoch, window.number, sealed
+            )
             events.append(share(made, window.statement))
+        known.append(own.result().key)
         return Mock(read=AsyncMock(side_effect=[*events, None]))
 
     keys.Derive = derive
+    return known
 
 
-def forge(scope, plaintext):
+def stub(client):
+    return client._session.connection("owner").keys
+
+
+def forge(scope, epoch, plaintext):
     slot = os.urandom(SLOT_BYTES)
-    (context,) = scope.contexts(1, [slot])
+    (context,) = scope.contexts(epoch, [slot])
     secret = root({0: bytes(32)}, context)
-    key = SlotKey(scope.digest, 1, slot, key_check(secret, context), purpose_key(secret, context, DATA_PURPOSE))
+    key = SlotKey(scope.digest, epoch, slot, key_check(secret, context), purpose_key(secret, context, "data"))
     return key.encrypt(os.urandom(NONCE_BYTES), plaintext, b"")
 
 
@@ -144,15 +156,15 @@ async def test_two_of_five_forge_no_ciphertext_under_an_ended_epoch(scene, end):
     async with connect(scene) as client, connect(scene) as other:
         cipher = client.cipher("key-1", **ABOUT)
         await cipher.state()
-        answer_with_zeros(scene, client, rule)
-        assert await cipher.decrypt(forge(cipher._scope, b"the stated limit")) == b"the stated limit"
+        zeros(scene, stub(client), rule, 1)
+        assert await cipher.decrypt(forge(cipher._scope, 1, b"the stated limit")) == b"the stated limit"
         if end == "destroyed":
             await approved(scene, other.key_destroy("key-1", 1))
         else:
             await other.cipher("key-1", **ABOUT).set_oldest(2)
         for call in (cipher.decrypt, cipher.rewrap):
             with pytest.raises(KeyquorumError, match=end):
-                await call(forge(cipher._scope, b"forged"))
+                await call(forge(cipher._scope, 1, b"forged"))
 
 
 async def test_a_derived_key_of_an_earlier_rule_ends_with_its_epoch(scene, monkeypatch):

@@ -14,7 +14,7 @@ from keyquorum.admin.status.stated import Stated
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.held_epochs import Listed, StatedEpoch
-from keyquorum.cluster.keys import KeyRecord, fetch_epochs, imported_newest, may_be_older
+from keyquorum.cluster.keys import KeyRecord, fetch_epochs, imported_newest, may_be_older, unproven
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import MAX_ASKED
@@ -93,8 +93,14 @@ class KeysStatus:
                     certificates[record.certificate_sha256] = record
             except (MalformedError, RefusedError, StateError) as error:
                 problems[key_id] = error  # the status still shows the other keys
+        fetched = filter(None, (certificates.get(each.certificate_digest) for each in unlisted))
+        # A quorum of an earlier roster can sign a certificate at any time, and claim to serve an erased epoch.
+        earlier = [each for each in fetched if stated and serves and each.roster_digest != profile.roster.digest]
+        denied = await unproven(connection, profile, earlier)
         keys = [
-            _key_health(each, certificates.get(each.certificate_digest), problems.get(each.key_id), custodians)
+            KeyHealth.unverified(each, denied[each.certificate_digest])
+            if each.certificate_digest in denied
+            else _key_health(each, certificates.get(each.certificate_digest), problems.get(each.key_id), custodians)
             for each in unlisted
         ]
         # The coordinator cannot hide what a quorum holds, and one custodian cannot invent a key without a quorum.

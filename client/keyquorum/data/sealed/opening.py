@@ -51,6 +51,7 @@ async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:
     if stated.state == "retired":
         message = f"epoch {epoch} of key {key_id} takes no new data"
         raise StateError(Reason.KEY_STATE, message, expected="active", actual=stated.state)
+    stated.require_rule_of(session.profile)
     request = pb.GetSealingKeyRequest(key_id=key_id, epoch=epoch)
     answer = to_verify(await connection.unary(connection.sealing.GetKey, request))
     key = await asyncio.to_thread(SealingKey.open, answer.file)

@@ -108,7 +108,7 @@ class Source:
             # A custodian that stays away can delay the next steps. That must not keep a retired epoch's key in use.
             self._seen.epoch = max(record.epoch, self._seen.epoch)
             await self._session.check_usable(record)
-            if self._present is None or self._present[0].epoch != record.epoch:
+            if self._present is None or self._present[0].certificate_sha256 != record.certificate_sha256:
                 await self.epochs.keep(record.epoch)
                 parts = self.digest, record.certificate_sha256.encode(), self._keys.identity.public.to_bytes()
                 path = self._session.profile.state_dir / "slots" / self.digest.hex()[:32]
@@ -247,6 +247,8 @@ class Source:
     ) -> tuple[SlotAnswers, Combination]:
         session, scope = self._session, self.scope
         await session.keep_up(scope.key_id)
+        if new_data:  # the roster may have changed just now
+            record.require_rule_of(session.profile)
         keys = await session.unlocked("owner")  # with a workload's present token
 
         def prepare() -> tuple[RecipientKey, KeyRequest, bytes]:

@@ -1,0 +1,268 @@
+"""The cluster has grown from "2 of 3" to "3 of 5". Two of the first three custodians lie, with the coordinator."""
+
+import asyncio
+import io
+import json
+import os
+import time
+from base64 import b64encode
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from keyquorum.cli.owners.seal import offline
+from keyquorum.cluster.connection import Connection
+from keyquorum.prepare import api as prepare
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.changes.epochs import key_topic
+from keyquorum_core.changes.statement import Statement
+from keyquorum_core.crypto.signing import sign_many
+from keyquorum_core.encoding import jcs
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.release.ciphertext import epoch_of
+from keyquorum_protos.v1 import changes_pb2, outlook_pb2
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
+from tests.adversarial.reports.test_earlier_quorums import (
+    LIARS,
+    approved,
+    forge,
+    give_policy,
+    grow,
+    push,
+    resign,
+    stub,
+    zeros,
+)
+from tests.adversarial.reports.test_false_sealing_keys import scene as five
+from tests.adversarial.reports.test_false_sealing_keys import two_lie
+from tests.support.custodian import PASSPHRASE
+
+__all__ = ["five", "older", "scene"]
+
+
+def on_wire(patch, edit):
+    """The coordinator edits its answers."""
+    honest = Connection.unary
+
+    async def unary(self, method, request, **options):
+        answer = await honest(self, method, request, **options)
+        edit(request, answer)
+        return answer
+
+    patch.setattr(Connection, "unary", unary)
+
+
+def identity(scene, name):
+    return scene.committee.nodes[name].keystore.identity()
+
+
+def invent(scene, epoch, **policy):
+    """A certificate under the roster "2 of 3". It needs only the liars' keys, so they can sign it at any time."""
+    c = scene.committee
+    plan = c.plan("key-1", epoch, kind=Kind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1, **policy))
+    made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(c.quorum.seed_count)), ("ch-1",))
+    return made.digest, sign_many([identity(scene, x) for x in LIARS], CERTIFICATE_TYPE, made.to_payload())
+
+
+async def grow_only(scene):
+    await scene.running.server.changes.take_offers(decide=True)
+    await next_roster(scene, add=("jp-1", "JP"), rule={"at_least": 3})
+    await next_roster(scene, add=("de-1", "DE"))
+    give_policy(scene)
+
+
+async def plant(scene, client, cipher, old_roster, digest, envelope):
+    """For one look-up, the coordinator hides the new rosters, and the liars confirm an invented epoch 2."""
+
+    def edit(request, answer):
+        if isinstance(answer, pb.Key):
+            answer.certificate = envelope
+        if isinstance(answer, changes_pb2.StateResponse):
+            said = {x: Statement.peek(answer.statements[x]) for x in LIARS}
+            answer.statements.clear()
+            for name, s in said.items():
+                tag = key_topic("key-1").tag
+                topics = tuple(replace(t, newest=digest, decided=digest) if t.tag == tag else t for t in s.topics)
+                s = replace(
+                    s, roster=old_roster, ledger_roster=old_roster, applied=s.asked, decided=s.asked, topics=topics
+                )
+                answer.statements[name] = s.sign(identity(scene, name))
+
+    with pytest.MonkeyPatch.context() as patch:
+        on_wire(patch, edit)
+        await cipher.decrypt_many([forge(cipher._scope, 2, b"")])
+
+
+async def test_a_planted_certificate_ends_with_its_roster(scene, tmp_path):
+    rule, old_roster, invented = scene.committee.quorum, scene.committee.roster.digest, invent(scene, 2)
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", **ABOUT)
+        await grow(scene)
+        await plant(scene, client, cipher, old_roster, *invented)
+        real = await client.key("key-1")
+        assert client.profile.roster.digest == scene.committee.roster.digest
+        assert (real.epoch, real.quorum) == (2, scene.committee.quorum)
+        zeros(scene, stub(client), rule, 2)
+        with pytest.raises(KeyquorumError):
+            await client.encrypt("key-1", io.BytesIO(b"new secret"), tmp_path / "f", data_key=True, **ABOUT)
+        with pytest.raises(KeyquorumError):
+            await cipher.decrypt(forge(cipher._scope, 2, b"forged"))
+        assert (await client._session.made_for(client._session.connection(), "key-1", 2)).quorum == real.quorum
+
+
+@pytest.mark.parametrize("to_epoch", [None, 2])
+async def test_rewrap_moves_no_file_to_an_earlier_rule(scene, tmp_path, to_epoch):
+    """Epoch 2 has "3 of 3", epoch 3 has "2 of 3", and the roster has "3 of 5"."""
+    await scene.running.server.changes.take_offers(decide=True)
+    await next_roster(scene, rule={"at_least": 3})
+    async with connect(scene) as client:
+        await approved(scene, client.key_rotate("key-1", renew=True))
+        await client.encrypt("key-1", io.BytesIO(b"safe"), tmp_path / "f", data_key=True, **ABOUT)
+    await next_roster(scene, rule={"at_least": 2})
+    async with connect(scene) as client:
+        await approved(scene, client.key_rotate("key-1", renew=True))
+    await grow_only(scene)
+    async with connect(scene) as client:
+        if to_epoch:
+            await approved(scene, client.key_rotate("key-1", renew=True))
+        with pytest.raises(KeyquorumError, match="another committee"):
+            await client.rewrap(tmp_path / "f", to_epoch=to_epoch and 3)
+
+
+async def test_the_call_that_follows_the_roster_uses_the_new_rule(scene):
+    rule = scene.committee.quorum
+    async with connect(scene) as client:
+        (await client.data_key("key-1", **ABOUT)).close()
+        await grow(scene)
+        client._session._looked -= 301  # five minutes pass
+        known = zeros(scene, stub(client), rule, 1)
+        key = await client.data_key("key-1", name="new", **ABOUT)
+        assert client.profile.roster.digest == scene.committee.roster.digest
+        assert (key.epoch, known) == (2, [])
+
+
+def serve_data(outlook):
+    outlook.verdicts.add(until=int(time.time()) + 9_000_000, end="the policy document ends")
+    for at, each in enumerate(outlook.subjects):
+        if outlook_pb2.Subject.FromString(each).kind == "data":
+            outlook.verdict_of[at] = len(outlook.verdicts) - 1
+
+
+async def data_verdict(scene):
+    async with connect(scene) as client:
+        status = await client.status()
+    (data,) = (each for each in status.prospects if each.kind == "data")
+    return data, status
+
+
+@pytest.mark.parametrize("how", ["destroyed", "invented"])
+async def test_the_status_shows_no_dead_data_as_working(scene, monkeypatch, tmp_path, how):
+    (digest, envelope), epoch = invent(scene, 2), 2 if how == "invented" else 1
+    await scene.running.server.changes.take_offers(decide=True)
+    if epoch == 2:
+        await grow(scene)
+    async with connect(scene) as client:
+        if epoch == 1:
+            give_policy(scene, version=40)
+            digest = (await client.key("key-1")).certificate_sha256
+        await push(scene, client, tmp_path)
+    if epoch == 1:
+        await grow(scene)
+    async with connect(scene) as client:
+        if epoch == 2:
+            await approved(scene, client.key_rotate("key-1"))
+        await approved(scene, client.key_destroy("key-1", epoch))
+    data, status = await data_verdict(scene)
+    assert (data.state, status.healthy) == ("fails", False)
+
+    def relist(listed):
+        listed.epochs.add(key_id="key-1", epoch=epoch, certificate_digest=digest, retired_at=int(time.time()))
+
+    def edit(request, answer):
+        if isinstance(answer, changes_pb2.StateResponse) and request.question.status:
+            for name in LIARS:
+                resign(scene, answer, name, "outlook", outlook_pb2.Outlook, serve_data)
+                resign(scene, answer, name, "epochs", changes_pb2.EpochList, relist)
+        if isinstance(answer, pb.ClusterStatusResponse):
+            answer.epochs.add(key_id="key-1", epoch=epoch, certificate_digest=digest, state="retired")
+        if isinstance(answer, pb.ListKeysResponse) and how == "invented":
+            answer.keys.add(key_id="key-1", epoch=2, certificate=envelope)
+
+    on_wire(monkeypatch, edit)
+    data, status = await data_verdict(scene)
+    assert (data.state, status.healthy) == ("fails", False)
+
+
+async def test_the_status_shows_no_real_key_as_a_canary(scene, monkeypatch):
+    digest, envelope = invent(scene, 2, canary=True)
+    await grow(scene)
+
+    def relist(listed):
+        next(x for x in listed.epochs if x.epoch == 2).certificate_digest = digest
+
+    def edit(request, answer):
+        if isinstance(answer, changes_pb2.StateResponse) and request.question.status:
+            del answer.statements["de-1"]
+            for name in LIARS:
+                resign(scene, answer, name, "epochs", changes_pb2.EpochList, relist)
+        if isinstance(answer, pb.ClusterStatusResponse):
+            next(x for x in answer.epochs if x.epoch == 2).certificate_digest = digest
+        if isinstance(answer, pb.ListKeysResponse):
+            answer.keys.add(key_id="key-1", epoch=2, certificate=envelope)
+
+    on_wire(monkeypatch, edit)
+    async with connect(scene) as client:
+        status = await client.status()
+    assert (status.healthy, [x.canary for x in status.keys if x.active]) == (False, [False])
+
+
+async def test_seal_takes_no_unconfirmed_key_with_the_older_roster(five, monkeypatch, tmp_path):
+    c = five.committee
+    two_lie(five, monkeypatch)
+    async with connect(five) as client:
+        file = json.loads((await client.key_export("key-1")).encoded)
+    file["roster"] = b64encode((c.folder / "rosters" / "1.json").read_bytes()).decode()
+    (tmp_path / "k.kqpub").write_bytes(jcs.dumps(file))
+    with pytest.raises(KeyquorumError, match="not confirmed"):
+        offline(tmp_path / "k.kqpub", None, None, c.folder / "profile.toml")
+
+
+async def test_no_new_work_before_the_renewal(scene, tmp_path):
+    await scene.running.server.changes.take_offers(decide=True)
+    async with connect(scene) as client:
+        (tmp_path / "k").write_bytes((await client.key_export("key-1")).encoded)
+    await grow_only(scene)
+    async with connect(scene) as client:
+        for call in (
+            client.encrypt("key-1", b"x", **ABOUT),
+            client.encrypt("key-1", io.BytesIO(b"x"), io.BytesIO(), **ABOUT),
+            client.data_key("key-1", **ABOUT),
+            client.age_recipient("key-1", **ABOUT),
+            client.key_export("key-1"),
+            asyncio.to_thread(prepare._keys, client.profile, PASSPHRASE, "n", Mock(epoch=None, key="key-1"), Mock()),
+        ):
+            with pytest.raises(KeyquorumError, match="another committee"):
+                await call
+    with pytest.raises(KeyquorumError, match="not from the custodians"):
+        offline(tmp_path / "k", None, None, scene.committee.folder / "profile.toml")
+
+
+async def test_an_idle_client_after_shrinking(scene, tmp_path):
+    await grow(scene)
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", **ABOUT)
+        old = await cipher.encrypt(b"old")
+        for name in ("sealed", "keyed"):
+            await client.encrypt("key-1", io.BytesIO(b"x"), tmp_path / name, data_key=name == "keyed", **ABOUT)
+        await next_roster(scene, remove="de-1")
+        await next_roster(scene, remove="jp-1", rule={"at_least": 2})
+        async with connect(scene) as other:
+            await approved(scene, other.key_rotate("key-1", renew=True))
+        assert epoch_of(await cipher.rewrap(old)) == 3
+        for name in ("sealed", "keyed"):
+            assert (await client.rewrap(tmp_path / name)).epoch == 3
+        assert (await client.status()).healthy
