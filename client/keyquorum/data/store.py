@@ -126,8 +126,9 @@ class Store:
         await self._check_own(header)
         # The coordinator could delay this command until the data set is removed, and pushed with its earlier epoch.
         began = self._session.clock()
-        confirmed, own = set[int](), (await self._session.unlocked("owner")).identity
-        if header.signer in self._session.inherited:
+        me = await self._session.unlocked("owner")
+        confirmed, own = set[int](), me.identity
+        if header.signer not in (own.public, me.owner_identity) and await is_own(self._session, header.signer):
             header = await asyncio.to_thread(header.signed_by, own)  # a retired identity can store nothing
         if rewrapped and self._session.changes("owner") is not None:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])
