@@ -204,6 +204,9 @@ class Statements:
             # The custodians of another roster were not asked.
             elif each.ledger_roster != self._roster:
                 missing[name] = "the newest roster in its ledger is not yours"
+            # They were not asked either, and could go on serving in another history.
+            elif each.leaving:
+                missing[name] = "the roster that removes or replaces a custodian is not decided yet"
         return missing
 
     def _decided(self, missing: Mapping[str, str]) -> Confirmation:

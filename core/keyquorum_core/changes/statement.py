@@ -124,6 +124,8 @@ class Statement(JsonRecord, SignedRecord):
     decided: Annotated[tuple[str, ...], _DIGESTS] = ()
     held_back: Annotated[tuple[str, ...], _DIGESTS] = ()
     """Valid changes that the custodian does not use yet, because they wait for its admin."""
+    leaving: Annotated[int, optional(integer(1), 0)] = 0
+    """How many custodians' identities the undecided rosters in its ledger remove."""
     keys: Annotated[Mapping[str, str], optional(table(_KEY_OR_EPOCH, _HELD, MAX_ASKED), {})] = field(
         default_factory=dict
     )

@@ -159,6 +159,13 @@ class Changes:
             return None
         return newest if int(decided.means) == newest.version else self._roster_of(decided.digest)
 
+    def leaving(self) -> int:
+        """How many custodians the newest roster lacks, of the decided roster and those after it."""
+        found, earlier = self.at(ROSTER.tag, MAX_INTEGER), set[PublicIdentity]()
+        while found and found.index >= self.stated_size and (found := self.at(ROSTER.tag, found.index)):
+            earlier.update(each.identity for each in self._roster_of(found.digest).custodians)
+        return len(earlier - {each.identity for each in self.roster.custodians}) if earlier and self.roster else 0
+
     def needed_roster(self) -> Roster | None:
         """The decided roster, if this custodian must install it to go on serving."""
         decided = self.later_decided_roster()

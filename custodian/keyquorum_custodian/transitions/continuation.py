@@ -74,6 +74,7 @@ class NewLog:
                 self.earlier.decided_size = number(decided)
         self._kept = Kept(keystore, changes, self.earlier)
         self.accepted = number(own) > number(theirs)
+        self._was_left = 0 < number(own) < number(theirs)
         if not self.accepted and (self.earlier is None or not changes.cluster_id):
             with keystore.transaction():
                 keystore.change(_ACCEPT, changes.log)
@@ -101,6 +102,9 @@ class NewLog:
             raise RefusedError(Reason.LEDGER_UNWITNESSED, "this custodian has not read the new ledger's first leaf yet")
         # A cosignature names the origin, but not the log's keys. It would also count in a fork of the earlier log.
         if self._has_old_origin():  # check
+            self._refuse(_OLD_ORIGIN)
+        # An earlier log has decided a roster already, so it would go on without the custodians that refuse it.
+        if self._was_left:  # check
             self._refuse(_OLD_ORIGIN)
         # Callers were told that these changes are in force. A new log needs the cosignature of every remaining
         # custodian, so this refusal also protects those that have missed the decision.

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.admin.operators import rosters
+from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.changes.handover import sign_handover
 from keyquorum_core.changes.owners import ended
@@ -313,4 +314,57 @@ def test_a_restored_custodian_in_the_witnesss_fork(tmp_path):
     vouch(c, ["ch-1"], ["no-1", "w1"], fork)
     assert not serving(c, ["ch-1"])
     assert not c.nodes["ch-1"].changes.decided_size
+    c.close()
+
+
+def test_no_approval_leads_back_to_an_earlier_log(tmp_path):
+    c = made(tmp_path, FIVE, {"at_least": 3})
+    a, b, knowing, *corrupt = c.ids
+    first = c.ledger
+    continue_log(c, last(first), first.contents)
+    for name in (a, b):
+        assert not vouch(c, [name])
+    vouch(c, [knowing, *corrupt], [a, b])  # a and b have just cosigned this tree
+    c.ledger.enter(change := revocation(c))
+    assert not vouch(c, [a])
+    vouch(c, [knowing, *corrupt], [a])
+    assert outcome(c, change).outcome == "decided"
+    c.ledger = first
+    next_roster(c, log_key=first.signer.keys, entered=False)
+    for name in (a, b):
+        with pytest.raises(KeyquorumError, match="origin of an earlier ledger"):
+            lines(c, name, first)
+        assert not asked(c.nodes[name], "continuation")
+    c.close()
+
+
+@pytest.mark.parametrize("how", ["witness", "five"])
+def test_nothing_is_in_force_while_a_removal_is_undecided(tmp_path, how):
+    if how == "five":
+        c = made(tmp_path, FIVE, {"at_least": 3})
+        left, witnesses = list(c.ids[:2]), ()
+        steps = [{"add": ("se-1", "SE"), "remove": left[0]}, {"add": ("de-1", "DE"), "remove": left[1]}]
+    else:
+        c = with_witness(tmp_path)
+        left, witnesses = ["ch-1"], c.roster.independent
+        steps = [{"add": ("se-1", "SE"), "remove": "ch-1"}]
+    public = c.ledger
+    c.ledger = public.fork(public.size)
+    old = c.roster_envelope
+    c.close()
+    for step in steps:
+        new_roster(c, witnesses=witnesses, **step)
+        c.ledger.enter(c.roster_envelope)
+        for name in set(c.ids) - set(left):
+            (folder := c.directory(name) / "rosters").mkdir(exist_ok=True)
+            (folder / f"{c.roster.version}.json").write_bytes(c.roster_envelope)
+    withhold(c, left, old)
+    for name in c.ids:
+        c.open(name, shown=False)
+    vouch(c)
+    c.ledger.enter(change := revocation(c))
+    vouch(c)
+    told = outcome(c, change)
+    assert (told.outcome, told.missing.keys()) == (Outcome.UNKNOWN, set(c.ids))
+    assert all("is not decided yet" in each for each in told.missing.values())
     c.close()

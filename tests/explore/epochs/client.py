@@ -102,6 +102,7 @@ class _Lie:
     max_decision_age = decided_time = 0
 
     def __init__(self, cluster: Cluster, question: Question, honest: Sequence[Statement], shown: Epoch, one_of) -> None:
+        self.leaving = 0
         self.cluster_id, self.roster, self.ledger_roster = cluster.after.cluster_id, *[cluster.after.digest] * 2
         self.nonce, self.asked, self.topics = question.nonce, question.changes, _tags(question.topics)
         self._question, self._honest, self._shown, self._one_of = question, honest, shown, one_of

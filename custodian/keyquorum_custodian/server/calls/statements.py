@@ -53,6 +53,7 @@ def state(node: Node, question: Question) -> Statement:
         applied=tuple(indexes),
         decided=tuple(each for each, index in indexes.items() if index < changes.decided_size),
         held_back=tuple(sorted(shown)),
+        leaving=changes.leaving(),
         subject=question.subject,
         subjects=subjects(node, question.subject),
         owner=question.owner,
