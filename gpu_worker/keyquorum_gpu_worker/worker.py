@@ -278,6 +278,9 @@ class Worker:
 
     async def _newest_roster(self, job_id: str) -> Roster:
         link = self._connect()
+        # The admin may have installed a roster that the coordinator hides. A bad file is reported before the next job.
+        with contextlib.suppress(KeyquorumError):
+            await asyncio.to_thread(self._rosters.refresh)
         request = pb.GetChallengeRequest(job_id=job_id, roster_version=self._rosters.seen)
         with contextlib.suppress(KeyquorumError):  # the renewal itself reports what is wrong
             response = to_verify(await link.once(link.workers.GetChallenge, request))

@@ -23,6 +23,7 @@ __all__ = [
     "leads_to",
     "order_deletion",
     "require_own",
+    "require_owners_header",
     "require_sealer",
     "rivals",
     "steps_from",
@@ -87,12 +88,29 @@ async def require_own(session: Session, header: DataSetHeader, *, of_job: bool =
     # The coordinator could sign a header with another key in it, and have that rewrapped in place of the real one.
     # Custodians open any signer's header with the layout "job", so that layout must not be an exception here.
     if not await _may_seal(session, about, header.signer):
-        raise RefusedError(
-            Reason.UNKNOWN_OWNER,
-            f"a stranger has signed this header of data set {about.name}",
-            actual=header.signer.fingerprint[:16],
-            next_step="Use another copy of the data set.",
-        )
+        raise _of_stranger(header)
+
+
+async def require_owners_header(session: Session, header: DataSetHeader) -> None:
+    """Raises ``UNKNOWN_OWNER`` unless a quorum states that the header is from the other owner that it names."""
+    from keyquorum_core.changes.delegations import sealer
+
+    about, changes = header.description, Changes(session.connection("owner"), session.profile)
+    holders = {each for chain in await _holders(changes, about.owner) for each in chain}
+    holders.add((await changes.about_owner(about.owner)).statements.fingerprint_of(about.owner))
+    mark = sealer(about.owner, about.owner_identity, header.signer.fingerprint)
+    may_sign = header.signer.fingerprint in holders or (await changes.read([mark])).statements.newest(mark).digest
+    if about.owner_identity.fingerprint not in holders or not may_sign:
+        raise _of_stranger(header)
+
+
+def _of_stranger(header: DataSetHeader) -> RefusedError:
+    return RefusedError(
+        Reason.UNKNOWN_OWNER,
+        f"a stranger has signed this header of data set {header.description.name}",
+        actual=header.signer.fingerprint[:16],
+        next_step="Use another copy of the data set.",
+    )
 
 
 async def require_sealer(session: Session, about: Description) -> None:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord, MadeFor
     from keyquorum_core.crypto.keywrap import LoadedKeys
     from keyquorum_core.job.candidates import Candidate
+    from keyquorum_core.job.manifest import Manifest
     from keyquorum_core.release.answers import Answers
     from keyquorum_core.release.job_binding import JobBinding
 
@@ -47,6 +48,7 @@ class _Learned:
         self.roster = roster
         self.certificates: dict[str, KeyRecord] = {}
         self.delegates = KnownDelegates()
+        self.has_team = False
         self.inherited: set[PublicIdentity] = set()
 
 
@@ -87,6 +89,7 @@ class Session:
     async def close(self) -> None:
         """Close the connections and forget the keys. Calling it again is harmless."""
         self._unlocked.clear()
+        self._learned.has_team = False
         self.recipients.forget()
         connections, self._connections = self._connections, {}
         for connection in connections.values():
@@ -158,24 +161,27 @@ class Session:
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""
         async with self._unlocking:
+            principal = self.profile.principal(role)
             if role not in self._unlocked:
-                self._unlocked[role] = await self._unlock(self.profile.principal(role))
-        keys, workload = self._unlocked[role], self.profile.principal(role).workload
+                self._unlocked[role] = await self._unlock(principal)
+            if principal.actor and not (learned := self._believed()).has_team:
+                self._unlocked[role] = await self._with_team(principal, self._unlocked[role])
+                learned.has_team = True
+        keys, workload = self._unlocked[role], principal.workload
         if workload is None:
             return keys
         await self.connection(role).ready()
         return replace(workload.keys(), team=keys.team)
 
     async def _unlock(self, principal: Principal) -> LoadedKeys:
+        if principal.workload is not None:
+            return principal.workload.keys()
+        holder = principal.actor or principal.name
+        return await asyncio.to_thread(unlock, principal.key_file, principal.role, holder, self._passphrase)
+
+    async def _with_team(self, principal: Principal, keys: LoadedKeys) -> LoadedKeys:
         from keyquorum_core.crypto.delegate import Delegate
 
-        if principal.workload is not None:
-            keys = principal.workload.keys()
-        else:
-            holder = principal.actor or principal.name
-            keys = await asyncio.to_thread(unlock, principal.key_file, principal.role, holder, self._passphrase)
-        if not principal.actor:
-            return keys
         try:
             team = await team_identity(self.changes("owner"), principal.name, keys.identity.public)
         except RefusedError:
@@ -265,6 +271,20 @@ class Session:
                 record = claimed
         record = record or await self.certified(connection, key_id, epoch)
         return keyring.MadeFor(record.quorum, self.profile.roster_of(record.roster_digest))
+
+    async def committee_of(self, connection: Connection, manifest: Manifest) -> MadeFor:
+        """As :meth:`made_for`, for the receipts of a job. Only those of the present committee vouch for a delegate."""
+        found = await self.made_for(connection, manifest.key_id, manifest.epoch)
+        if not real_epochs.same_committee(found.roster, self.profile.roster):
+            await self.require_known_signer(manifest)
+        return found
+
+    async def require_known_signer(self, manifest: Manifest) -> None:
+        """Raises :class:`RefusedError` (``DELEGATION``) if the job's owner has never listed the delegate in it."""
+        me, known = (await self.unlocked("owner")).identity.public, self.delegates
+        await known.learn(self.changes("owner"), [manifest], me)
+        if not known.is_real(manifest, me):
+            raise RefusedError(Reason.DELEGATION, f"the job is signed by someone who never acted for {manifest.owner}")
 
     def answers(
         self,

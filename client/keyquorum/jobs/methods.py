@@ -60,7 +60,7 @@ from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.candidates import candidates_of
 from keyquorum_core.job.job_name import check_name, seal_name
-from keyquorum_core.job.manifest import SMALL_BYTES, Manifest, Resources
+from keyquorum_core.job.manifest import SMALL_BYTES, Resources
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, part, shown, to_verify
@@ -326,7 +326,7 @@ class JobMethods:
         connection = self._session.connection("owner")
         message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job_id))
         job = job_from_wire(message, owner.owner_identity, job_id, reader=owner.identity)
-        await self._require_real(job.manifest, owner)
+        await self._session.require_known_signer(job.manifest)
         return job
 
     async def jobs(self, *, limit: int = 100, after: JobId | None = None, search: str = "") -> tuple[Job, ...]:
@@ -341,13 +341,6 @@ class JobMethods:
         known, me = self._session.delegates, owner.identity.public
         await known.learn(self._session.changes("owner"), (each.manifest for each in found), me)
         return tuple(each for each in found if known.is_real(each.manifest, me))
-
-    async def _require_real(self, manifest: Manifest, owner: LoadedKeys) -> None:
-        """A result needs no such check: its receipts show that a quorum accepted the delegate."""
-        known, me = self._session.delegates, owner.identity.public
-        await known.learn(self._session.changes("owner"), [manifest], me)
-        if not known.is_real(manifest, me):
-            raise RefusedError(Reason.DELEGATION, f"the job is signed by someone who never acted for {manifest.owner}")
 
     async def logs(
         self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None
@@ -377,7 +370,7 @@ class JobMethods:
         connection = self._session.connection("owner")
         message = await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=job_id, why=why))
         job = job_from_wire(message, owner.owner_identity, job_id, reader=owner.identity)
-        await self._require_real(job.manifest, owner)
+        await self._session.require_known_signer(job.manifest)
         return job
 
     async def delete(self, job_id: JobId) -> bool:
@@ -476,7 +469,7 @@ class JobMethods:
             job=job_id,
             owner=owner.owner_identity,
             roster=self._session.profile.roster,
-            made_for=await self._session.made_for(connection, manifest.key_id, manifest.epoch),
+            made_for=await self._session.committee_of(connection, manifest),
             now=int(self._session.clock()),
         )
         ran = outcome.statement.outcome
@@ -517,7 +510,7 @@ class JobMethods:
             job=job_id,
             owner=owner.owner_identity,
             roster=self._session.profile.roster,
-            made_for=await self._session.made_for(connection, manifest.key_id, manifest.epoch),
+            made_for=await self._session.committee_of(connection, manifest),
             now=int(self._session.clock()),
         )
         batches = await fetch_batches(connection, job_id)
@@ -568,7 +561,7 @@ class JobMethods:
         connection, owner = self._session.connection("owner"), await self._session.unlocked("owner")
         message = to_verify(await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job)))
         opened = open_job(message.manifest, message.opening, owner.owner_identity, job)
-        await self._require_real(opened.manifest, owner)
+        await self._session.require_known_signer(opened.manifest)
         return opened, (await self._job_key(connection, opened, owner, silent))[0]
 
     async def _job_key(

@@ -119,7 +119,7 @@ class Lock(JsonRecord):
         if own is None:
             raise RefusedError(Reason.GRANT, f"the result of job {self.job_id} is not held for you")
         # The binding stops a grantee from copying the shares of a refused result into one that will be approved.
-        joined = key.open(own.sealed, _shares_info(self.job_id, self.grantee, self.key_check))
+        joined = key.open(own.sealed, _shares_info(self.job_id, self.grantee, self.key_check, self.reviewers))
         if len(joined) != _KEY_BYTES * len(self.readers):
             raise RefusedError(Reason.UNSEAL, "the held result has the wrong number of shares")
         return {name: joined[_KEY_BYTES * n : _KEY_BYTES * (n + 1)] for n, name in enumerate(self.readers)}
@@ -145,7 +145,7 @@ def make_lock(job_id: str, grantee: str, reviewers: Sequence[Reviewer]) -> tuple
         shares = [secrets.token_bytes(_KEY_BYTES) for _ in reviewers[1:]]
         shares.append(_xor([key, *shares]))
         held = [before + share for before, share in zip(held, shares, strict=True)]
-    info = _shares_info(job_id, grantee, check)
+    info = _shares_info(job_id, grantee, check, reviewers)
     sealed = tuple(
         Reviewer(each.name, each.identity, each.hpke, seal(each.hpke, shares, info))
         for each, shares in zip(reviewers, held, strict=True)
@@ -176,8 +176,10 @@ def _check_of(key: bytes) -> str:
     return H("keyquorum/v1/held-key", key).hex()
 
 
-def _shares_info(job_id: str, grantee: str, key_check: str) -> bytes:
-    return H("keyquorum/v1/held-shares", job_id.encode(), grantee.encode(), key_check.encode())
+def _shares_info(job_id: str, grantee: str, key_check: str, reviewers: Sequence[Reviewer]) -> bytes:
+    # In a forged lock with the same shares, a reviewer would send another reader's share, or use a false key.
+    readers = (part for each in reviewers for part in (each.name.encode(), each.identity.to_bytes(), each.hpke))
+    return H("keyquorum/v1/held-shares", job_id.encode(), grantee.encode(), key_check.encode(), *readers)
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,9 +78,9 @@ def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> Ep
 
 async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: float = 30.0) -> None:
     """Have the present custodians confirm the certificate, if they have not signed it. They are asked once for each
-    epoch and connection. Raises :class:`UnavailableError` (``NO_QUORUM``) after ``patience`` seconds."""
+    epoch and roster. Raises :class:`UnavailableError` (``NO_QUORUM``) after ``patience`` seconds."""
     epoch = rules.unconfirmed
-    if epoch is None or link.confirmed.use(epoch.digest):
+    if epoch is None or link.confirmed.use(roster.digest + epoch.digest):
         return
     deadline, pause = time.monotonic() + patience, 0.25
     while True:
@@ -89,7 +89,7 @@ async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: fl
         found = await asyncio.to_thread(Statements, roster, question, dict(answer.statements), dict(answer.problems))
         # A quorum of an earlier roster could invent a certificate, with a rule and a lease of its choice.
         if _is_real(epoch, rules.quorum, found, roster.quorum_of(), may_be_older=rules.may_be_older):
-            link.confirmed[epoch.digest] = True
+            link.confirmed[roster.digest + epoch.digest] = True  # the coordinator could be hiding a later roster
             return
         if time.monotonic() + pause > deadline:
             raise UnavailableError(

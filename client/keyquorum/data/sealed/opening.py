@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 
 from keyquorum.cluster.asking import gather
-from keyquorum.cluster.heirs import require_own, require_sealer
+from keyquorum.cluster.heirs import require_own, require_owners_header, require_sealer
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
@@ -97,6 +97,8 @@ async def open_header(
         await require_own(session, header, of_job=of_job)
     connection = session.connection("owner")
     record = await session.certified(connection, header.key_id, header.epoch)
+    if grant and session.has_earlier_rule(record):
+        await require_owners_header(session, header)
     recipient = await asyncio.to_thread(RecipientKey.generate, record.suite)
     request = make_request(
         owner,

@@ -114,6 +114,7 @@ class AsyncCipher:
         self._stock = stock
         self._room = room
         self._opened: Source | None = None
+        self._opened_under: object = None
         self._closed = False
         self._seen = room.seen.setdefault(key, Seen())
         # Keys are kept with the time at which they end. The two tasks are requests that simultaneous calls share.
@@ -312,15 +313,17 @@ class AsyncCipher:
         return kept[0].decrypt(ciphertext, associated_data)
 
     async def _source(self) -> Source:
-        if self._opened is None and not self._closed:
+        if self._opened_under is not self._session.profile.roster and not self._closed:
             await self._open()
         if self._opened is None or self._closed:
             raise StateError(Reason.STATE, "this cipher is closed", next_step="Get another one from the client.")
         return self._opened
 
     async def _open(self) -> None:
-        keys = await self._session.unlocked("owner")
-        if self._opened is None:  # simultaneous calls share one
+        roster, keys = self._session.profile.roster, await self._session.unlocked("owner")
+        self._opened_under = roster
+        # Simultaneous calls share one. Earlier custodians could have stated a false identity of the team.
+        if self._opened is None or self._opened.owner != keys.owner_identity:
             self._opened = Source(self._session, keys, self._scope, self._stock, self._seen)
 
     async def _new_keys(self, count: int) -> list[SlotKey]:
@@ -334,7 +337,8 @@ class AsyncCipher:
             if self._renewing is None:
                 self._renewing = _shared(self._renew())
             key = await asyncio.shield(self._renewing)
-            if key.epoch >= least:  # otherwise the request began before a look-up found a rotation
+            # Otherwise the request began before a look-up found a rotation.
+            if key.epoch >= min(least, self._seen.epoch):
                 return [key] * count
 
     async def _renew(self) -> SlotKey:

@@ -46,6 +46,8 @@ class Seen:
     """The newest epoch of a key that a look-up has found, also if it cannot be used yet."""
 
     epoch: int = 0
+    roster: int = 0
+    """The version of the roster under which that look-up began."""
 
 
 class _Failures:
@@ -72,6 +74,7 @@ class Source:
     def __init__(self, session: Session, keys: LoadedKeys, scope: Scope, stock: int, seen: Seen) -> None:
         self._session = session
         self._keys = keys
+        self.owner = keys.owner_identity
         self.scope = scope
         self.digest = scope.digest
         self.epochs = Epochs(session, scope, keys.owner_identity)
@@ -104,8 +107,11 @@ class Source:
         async with self._changing:
             if unless_known and self._present is not None:
                 return self._present
+            roster = self._session.profile.roster.version
             record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
             # A custodian that stays away can delay the next steps. That must not keep a retired epoch's key in use.
+            if roster > self._seen.roster:  # earlier custodians could have invented a high number
+                self._seen.roster, self._seen.epoch = roster, 0
             self._seen.epoch = max(record.epoch, self._seen.epoch)
             await self._session.check_usable(record)
             if self._present is None or self._present[0].certificate_sha256 != record.certificate_sha256:
@@ -131,8 +137,8 @@ class Source:
             except KeyquorumError as error:
                 if not _may_be_rotated(error):
                     raise
-                tried, (record, stock) = record.epoch, await self._newest()
-                if record.epoch <= tried:
+                tried, (record, stock) = record.certificate_sha256, await self._newest()
+                if record.certificate_sha256 == tried:
                     raise
 
     async def _under(self, record: KeyRecord, stock: Stock, count: int) -> list[SlotKey]:

@@ -433,7 +433,7 @@ class ReviewMethods:
             job=job_id,
             owner=claimed.owner_identity,
             roster=self._session.profile.roster,
-            made_for=await self._session.made_for(connection, claimed.key_id, claimed.epoch),
+            made_for=await self._session.committee_of(connection, claimed),
             now=int(self._session.clock()),
         )
         if not is_held(outcome.statement):

@@ -1,0 +1,337 @@
+"""After the growth from "2 of 3" to "3 of 5", two liars forge files, results and identities under the old rule."""
+
+import hashlib
+import io
+import json
+import os
+import tempfile
+import time
+from base64 import b64decode
+from dataclasses import asdict, replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+import keyquorum.aio
+from keyquorum.cluster.progress import silent
+from keyquorum.data.sealed.sealing import Sealer
+from keyquorum.jobs.reviews.methods import ReviewMethods
+from keyquorum_core.changes.epochs import key_topic
+from keyquorum_core.changes.statement import Statement
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.hpke import RecipientKey, seal
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.header import Description
+from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
+from keyquorum_core.datasets.review import Decision, Reviewer, read_start, write_start
+from keyquorum_core.datasets.sealing_key import SealingKey
+from keyquorum_core.derivation import encode_contributions
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job import manifest as m
+from keyquorum_core.job.options import JobOptions
+from keyquorum_core.ledger.tlog_proof import TlogProof
+from keyquorum_core.release.ciphertext import epoch_of
+from keyquorum_core.release.key_request import KeyRequest, SignedRequest
+from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
+from keyquorum_custodian.trust.owners import add_owner
+from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.attempt.holding import Holder
+from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
+from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_protos.v1 import changes_pb2, reviews_pb2, sealing_pb2
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.adversarial.promises import test_keys_as_stated as stated
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
+from tests.adversarial.promises.test_real_epochs import agents_config
+from tests.adversarial.reports.test_after_growth import identity, invent, on_wire
+from tests.adversarial.reports.test_earlier_quorums import LIARS, approved, grow, stub
+from tests.support.custodian import PASSPHRASE, save_keys
+from tests.support.fake_coordinator import share
+from tests.support.ledger import MemoryLog
+
+__all__ = ["older", "scene"]
+
+
+def only_liars(scene, answer, roster, change):
+    said = {x: Statement.peek(answer.statements[x]) for x in LIARS}
+    answer.statements.clear()
+    for name, s in said.items():
+        answer.statements[name] = change(replace(s, roster=roster, ledger_roster=roster)).sign(identity(scene, name))
+
+
+def liars_open(scene, client, rule, header, parts, grant=b""):
+    c = scene.committee
+
+    def derive(message, **_):
+        payload = b64decode(json.loads(message.request)["payload"])
+        request = KeyRequest.parse(payload)
+        b, to = SignedRequest(request, payload).binding(), request.owner_hpke
+        named = b.job_id, b.subject.hex(), hashlib.sha256(to).hexdigest(), Leaf.NO_EVIDENCE, "key-1", 1
+        leaf = Leaf(*named, int(time.time()), "owner")
+        events = [pb.AnswerEvent(leaf=leaf.to_bytes(), leaf_proof=MemoryLog(c.log, time.time).shown(leaf.to_bytes()))]
+        for name in LIARS:
+            w, own = c.nodes[name].windows.current(), rule.indices_of(name)
+            plain = bytes(_TERMS.size) + encode_contributions(dict.fromkeys(own, bytes(32)))
+            plain += encode_parts(inputs_digest([DataInput(header.encoded, grant)]), [{i: parts[i] for i in own}])
+            sealed = seal(to, plain, share_info(leaf.hash(), name, to))
+            made = sign_answer(w.answer_key, b.subject, leaf.hash(), name, "key-1", 1, w.number, sealed)
+            events.append(share(made, w.statement))
+        return Mock(read=AsyncMock(side_effect=[*events, None]))
+
+    stub(client).Derive = derive
+
+
+def forged_file(roster, path, owner, owner_identity, signer):
+    keys = {i: RecipientKey.generate() for i in range(3)}
+    to = SealingKey("key-1", 1, 2**40, (), True, roster, [x.public for x in keys.values()], b"")
+    about = Description("demo", owner, owner_identity, "d", "internal")
+    header = Sealer(about, to, signer, silent).seal(io.BytesIO(b"forged"), path)
+    return header, header.open_parts(keys)
+
+
+def bobs_profile(scene, more=""):
+    c = scene.committee
+    scene.running.caller("owner", "bob")
+    text = (c.folder / "profile.toml").read_text().partition("[operator]")[0].replace("alice", "bob")
+    (c.folder / "bob.toml").write_text(text + more)
+    return keyquorum.aio.connect(c.folder / "bob.toml", passphrase=PASSPHRASE)
+
+
+@pytest.fixture(autouse=True)
+def with_bob(monkeypatch):
+    build = stated.build_committee
+
+    def more(folder):
+        c = build(folder)
+        save_keys(c.folder, "bob", "owner")
+        for name in c.ids:
+            add_owner(c.directory(name) / "owners", (c.folder / "bob.pub.json").read_bytes())
+        return c
+
+    monkeypatch.setattr(stated, "build_committee", more)
+
+
+@pytest.mark.parametrize("claim", ["signer", "owner", "nothing"])
+async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, monkeypatch, claim):
+    c, stranger = scene.committee, Identity.generate()
+    rule, roster = c.quorum, c.roster
+    await grow(scene)
+    owner = stranger if claim == "owner" else c.owner.identity
+    header, parts = forged_file(roster, tmp_path / "f", "alice", owner.public, stranger if claim == "signer" else owner)
+    now = int(time.time())
+    terms = {
+        "issued_at": now,
+        "not_after": now + 99,
+        "nonce": "0" * 32,
+        "to_identity": "0" * 64,
+        "decrypt": True,
+        "listed": True,
+    }
+    grant = Grant(data_sha256=header.digest, to="bob", **terms).sign(stranger)
+    on_wire(monkeypatch, lambda q, a: isinstance(q, sealing_pb2.ListGrantsRequest) and a.grants.add(grant=grant))
+    async with bobs_profile(scene) as bob:
+        liars_open(scene, bob, rule, header, parts, grant)
+        if claim == "nothing":
+            assert (await bob.decrypt(tmp_path / "f", io.BytesIO())).owner == "alice"
+            return
+        with pytest.raises(KeyquorumError, match="stranger"):
+            await bob.decrypt(tmp_path / "f", io.BytesIO())
+
+
+def held(job, manifest, reviewers, text):
+    """What a worker makes: the artifact, and its keys."""
+    worker = SimpleNamespace(recipient=RecipientKey.generate(), identity=Identity.generate())
+    end = Ending(job, worker, int(time.time()), ())
+    end.outcome, end.exit_code, end.log = "completed", 0, bytearray(text)
+    with tempfile.TemporaryFile() as file:
+        Holder(job, manifest, reviewers, {}, file).seal(end, {})
+        file.seek(0)
+        return file.read(), worker, end
+
+
+async def forged_outcome(scene, manifest, signer, artifact, worker, end):
+    """The coordinator adds a leaf to the real ledger, and only the liars sign receipts."""
+    c, server = scene.committee, scene.running.server
+    data, envelope = m.payload(manifest), m.sign_manifest(manifest, signer)
+    job, evidence = m.job_id(data), c.evidence(worker.recipient, worker.identity, measurement=bytes(48))
+    digests = [hashlib.sha256(x).hexdigest() for x in (worker.recipient.public, evidence)]
+    leaf = Leaf(
+        job, m.subject(data).hex(), *digests, "key-1", manifest.epoch, int(time.time()), "worker", development=True
+    )
+    index = (await server.sequencer.append(leaf.to_bytes(), os.urandom(16))).index
+    await server.witnesses.cosigned(index + 1)
+    await server.changes.take_offers(decide=True)
+    signed = server.sequencer.witnessed
+    path = await server.sequencer.inclusion(index, signed.checkpoint.size)
+    end.artifacts = dict.fromkeys(
+        ("log", "result"), m.ArtifactDigest(hashlib.sha256(artifact).hexdigest(), len(artifact))
+    )
+    end.sign(leaf.time)
+    receipts = []
+    for name in LIARS:
+        w = c.nodes[name].windows.current()
+        a = sign_answer(
+            w.answer_key, m.subject(data), leaf.hash(), name, "key-1", manifest.epoch, w.number, bytes(2000)
+        )
+        receipts.append(pb.Receipt(**asdict(a.receipt()), window_statement=w.statement))
+    opening = m.Opening(job, "0" * 32, "0" * 64, 1024, True).sign(signer)
+    state = pb.Job(job_id=job, state="completed", owner=manifest.owner, key_id="key-1", epoch=manifest.epoch)
+    state.manifest, state.opening = envelope, opening
+    proof = TlogProof(index=index, proof=path, checkpoint=signed.encode()).encode()
+    return pb.Outcome(
+        job=state, leaf=leaf.to_bytes(), leaf_proof=proof, evidence=evidence, statement=end.statement, receipts=receipts
+    )
+
+
+def serve_review(monkeypatch, outcome, artifact):
+    """The coordinator's service Reviews. Returns the decisions that it gets."""
+    got = []
+
+    async def decide(request, **_):
+        got.append(Decision.peek(request.envelope))
+        return request
+
+    async def read(request, **_):
+        return reviews_pb2.ReviewPart(data=artifact[request.offset :])
+
+    service = SimpleNamespace(GetHeld=AsyncMock(return_value=outcome), ReadPart=read, Decide=decide)
+    monkeypatch.setattr(ReviewMethods, "_reviews", service)
+    return got
+
+
+async def destroyed(scene):
+    await grow(scene)
+    async with connect(scene) as client:
+        await approved(scene, client.key_destroy("key-1", 1))
+
+
+async def test_a_forged_lock_gets_no_share_of_a_held_result(scene, monkeypatch):
+    c, carol, mine = scene.committee, Identity.generate(), RecipientKey.generate()
+    await destroyed(scene)
+    manifest = c.manifest(owner="carol", owner_identity=carol.public)
+    job = m.job_id(m.payload(manifest))
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        keys = [await x._session.unlocked("owner") for x in (alice, bob)]
+        reviewers = [Reviewer(x.name, x.identity.public, x.recipient.public) for x in keys]
+        real, *_ = held(job, manifest, reviewers, b"PATIENT RECORDS")
+        lock = read_start(io.BytesIO(real))
+        for client, (own, other) in ((alice, lock.reviewers), (bob, lock.reviewers[::-1])):
+            # The same sealed shares. The other reviewer is always last, and has the attacker's key.
+            false = write_start(replace(lock, reviewers=(own, replace(other, hpke=mine.public))))
+            outcome = await forged_outcome(scene, manifest, carol, false, *held(job, manifest, reviewers, b"")[1:])
+            got = serve_review(monkeypatch, outcome, false)
+            with pytest.raises(KeyquorumError, match="UNSEAL"):
+                await client.grant_show(job, to=other.name)
+            assert not got
+
+
+async def test_no_review_of_an_invented_job_under_a_destroyed_epoch(scene, monkeypatch):
+    c, stranger = scene.committee, Identity.generate()
+    await destroyed(scene)
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        real_bob = (await bob._session.unlocked("owner")).identity.public
+        options = JobOptions(delegate=Delegate("x", stranger.public))
+        manifest = c.manifest(owner="bob", owner_identity=real_bob, options=options)
+        job, me = m.job_id(m.payload(manifest)), Reviewer("alice", c.owner.identity.public, c.owner.recipient.public)
+        made = held(job, manifest, [me], b"invented")
+        serve_review(monkeypatch, await forged_outcome(scene, manifest, stranger, *made), made[0])
+        with pytest.raises(KeyquorumError, match="never acted for bob"):
+            await alice.grant_review(job)
+
+
+async def test_no_result_of_an_invented_delegate_under_a_destroyed_epoch(scene, monkeypatch):
+    c, stranger = scene.committee, Identity.generate()
+    await destroyed(scene)
+    manifest = c.manifest(options=JobOptions(delegate=Delegate("ci", stranger.public, "github")))
+    job, key = m.job_id(m.payload(manifest)), RecipientKey.generate()
+    made = held(job, manifest, [Reviewer("x", stranger.public, key.public)], b"invented")
+    outcome = await forged_outcome(scene, manifest, stranger, *made)
+    part = read_start(io.BytesIO(made[0])).shares(stranger.public, key)["alice"]
+    decision = Decision(hashlib.sha256(made[0]).hexdigest(), "x", "alice", True)
+    outcome.decisions.append(decision.carrying(part, c.owner.recipient.public).sign(stranger))
+    outcome.artifacts["result"] = made[0]
+    async with connect(scene) as alice:
+        alice._session.connection("owner").jobs.GetOutcome = AsyncMock(return_value=outcome)
+        with pytest.raises(KeyquorumError, match="never acted for alice"):
+            await alice.result(job)
+
+
+async def test_a_false_team_identity_ends_with_its_roster(scene, tmp_path):
+    c, stranger = scene.committee, Identity.generate()
+    rule, old = c.quorum, c.roster
+    async with connect(scene) as alice:
+        await alice.team_add("bob", until="1d", identity=c.folder / "bob.pub.json")
+
+    def edit(request, answer):
+        if isinstance(answer, changes_pb2.StateResponse):
+            answer.team = stranger.public.to_bytes()
+            only_liars(scene, answer, old.digest, lambda s: replace(s, owner_fingerprint=stranger.public.fingerprint))
+
+    async with bobs_profile(scene, 'acts_for = "alice"\n') as bob:
+        await grow(scene)
+        with pytest.MonkeyPatch.context() as patch:
+            on_wire(patch, edit)
+            await bob._session.unlocked("owner")
+        await bob.key("key-1")
+        assert bob.profile.roster.digest == c.roster.digest
+        assert len(await bob.team()) == 1
+        liars_open(scene, bob, rule, *forged_file(old, tmp_path / "f", "alice", stranger.public, stranger))
+        with pytest.raises(KeyquorumError, match="another owner"):
+            await bob.decrypt(tmp_path / "f", io.BytesIO())
+
+
+async def test_an_invented_epoch_number_ends_with_its_roster(scene):
+    old, (digest, envelope) = scene.committee.roster.digest, invent(scene, 99)
+
+    def state(s):
+        tag = key_topic("key-1").tag
+        topics = tuple(replace(t, newest=digest, decided=digest) if t.tag == tag else t for t in s.topics)
+        return replace(s, applied=s.asked, decided=s.asked, topics=topics)
+
+    def edit(request, answer):
+        if isinstance(answer, pb.Key):
+            answer.certificate, answer.epoch = envelope, 99
+        if isinstance(answer, changes_pb2.StateResponse):
+            only_liars(scene, answer, old, state)
+
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", reuse=60, **ABOUT)
+        await grow(scene)
+        with pytest.MonkeyPatch.context() as patch:
+            on_wire(patch, edit)
+            with pytest.raises(KeyquorumError):
+                await cipher.prepare()
+        assert (await client.key("key-1")).epoch == 2  # all are honest from here on
+        assert (epoch_of(await cipher.encrypt(b"x")), await cipher.prepare()) == (2, 2)
+
+
+async def test_a_worker_forgets_an_invented_certificate(scene, tmp_path):
+    c = scene.committee
+    _, envelope = invent(scene, 2)
+    await next_roster(scene)  # a plain renewal
+    hidden = c.roster
+    await grow(scene)
+    rosters = [x.read_bytes() for x in (c.folder / "rosters").iterdir()]
+    agent, job = Leasing(agents_config(scene, tmp_path / "a"), "a"), SimpleNamespace(key_id="key-1", epoch=2)
+    link, honest = agent.link, agent.link.unary
+
+    async def lie(*arguments):
+        answer = await honest(*arguments)
+        only_liars(scene, answer, hidden.digest, lambda s: replace(s, applied=s.asked, decided=s.asked))
+        return answer
+
+    try:
+        today = rules_of(pb.Job(certificate=envelope, rosters=rosters), job, c.roster)
+        with pytest.raises(KeyquorumError):
+            await confirm(link, today, c.roster, patience=0)
+        link.unary = lie
+        link.follow(hidden)
+        await confirm(link, rules_of(pb.Job(certificate=envelope), job, hidden), hidden, patience=0)
+        link.unary = honest
+        link.follow(c.roster)
+        with pytest.raises(KeyquorumError, match="no quorum"):
+            await confirm(link, today, c.roster, patience=0)
+    finally:
+        await agent.close()
