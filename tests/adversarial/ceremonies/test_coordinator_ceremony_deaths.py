@@ -54,8 +54,8 @@ CASES = {
     for each in (
         Case(Kind.GENERATE, 1 + 5, (3, 3, 3, 3, 3)),
         Case(Kind.ROTATE, 1 + 2, (2, 2, 2, 2, 2), custodians=TWO, long_step=3600),
-        Case(Kind.REPAIR, 1 + 3, (1, 3, 1, 2, 1)),
-        Case(Kind.REPLACE, 1 + 3 * 2 + 3, (1, 3 * 2, 1, 2, 1)),
+        Case(Kind.REPAIR, 1 + 3, (3, 3, 1, 2, 1)),
+        Case(Kind.REPLACE, 1 + 3 * 2 + 3, (3, 3 * 2, 1, 2, 1)),
         Case(Kind.DESTROY, 1 + 2, (3, 3)),
     )
 }
