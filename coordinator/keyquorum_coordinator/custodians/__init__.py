@@ -5,6 +5,7 @@
 - ``accepted``: the TLS certificates that custodians may have
 - ``connection``: one custodian
 - ``release_stream``: one ordered stream of release requests
+- ``bounds``: bounds the numbers in custodians' messages
 - ``circuit_breaker``: pauses calls to a custodian that fails repeatedly
 - ``latency``: recent latency, for ranking and hedging
 - ``priority``: lets releases go before ceremonies

@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Any, Protocol
 import grpc
 import grpc.aio
 
+from keyquorum_coordinator.custodians.bounds import LATEST, clamp, is_possible
 from keyquorum_coordinator.custodians.circuit_breaker import Circuit, CircuitState
 from keyquorum_coordinator.custodians.latency import Latency
 from keyquorum_coordinator.custodians.release_stream import Lane
-from keyquorum_core.encoding.names import MAX_EPOCHS
+from keyquorum_core.encoding.names import MAX_EPOCHS, MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, failure
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.release.protocol import WINDOW_SECONDS, Window, open_window, window_in_words
@@ -52,7 +53,7 @@ _FIRST_BACKOFF = 0.1
 _LONGEST_BACKOFF = 2.0
 _KEPT_WINDOWS = 4
 _MAX_CONFLICTS = 3
-_SIZE = re.compile(r"0|[1-9][0-9]{0,18}", re.ASCII)
+_SIZE = re.compile(r"0|[1-9][0-9]{0,14}", re.ASCII)
 
 _log = logger()
 
@@ -107,6 +108,8 @@ class Link:
         self.last_error: KeyquorumError | None = None
         self.clock_skew = 0.0
         self.keys: dict[tuple[str, int], str] = {}
+        self.digests: dict[tuple[str, int], str] = {}
+        """The digest of the certificate of each epoch in :attr:`keys`."""
         self.described: pb.DescribeResponse | None = None
         """The custodian's latest description. A sealed custodian only reports that it is sealed."""
         self.listed = pb.DescribeResponse()
@@ -280,6 +283,10 @@ class Link:
             if not (answer.HasField("refusal") and self._conflicts(answer, pending, waiting)):
                 waiting.answered(self.id, answer, b"")
             return
+        # The coordinator stores these numbers with the release, and shows the window as a date.
+        if answer.share.epoch > MAX_INTEGER or answer.share.window * WINDOW_SECONDS > LATEST:
+            waiting.failed(self.id, RefusedError(Reason.TOO_LARGE, f"{self.id} named an impossible epoch or window"))
+            return
         statement = self._windows.get(answer.share.window)
         if statement is not None:
             waiting.answered(self.id, answer, statement)
@@ -409,7 +416,10 @@ class Link:
                 pending.sent_at = now  # the wait for a connection does not count for hedging and latency
                 pending.lane = lane
                 lane.send(pending.data)
-            error = await lane.run(self.id)
+            try:
+                error = await lane.run(self.id)
+            except Exception as caught:
+                error = _internal_error(self.id, caught)
             self._primary = None
             self.last_error = error
             self._broken(lane, error)
@@ -447,6 +457,7 @@ class Link:
                 )
                 now = self._clock()
                 self._take_keys(described)
+                clamp(described)
                 self.described, self.described_at = described, now
                 # This call is last because a sealed custodian has no windows, but does describe itself.
                 window = await stub.GetWindow(pb.GetWindowRequest(), timeout=_PROBE_TIMEOUT)
@@ -471,8 +482,10 @@ class Link:
     def _take_keys(self, described: pb.DescribeResponse) -> None:
         unchanged = described.keys_digest and described.keys_digest == self.listed.keys_digest
         if not (unchanged or described.sealed):
-            self.listed = pb.DescribeResponse(keys=described.keys[:MAX_EPOCHS], keys_digest=described.keys_digest[:64])
+            keys = filter(is_possible, described.keys[:MAX_EPOCHS])
+            self.listed = pb.DescribeResponse(keys=keys, keys_digest=described.keys_digest[:64])
             self.keys = {(key.key_id, key.epoch): key.state for key in self.listed.keys}
+            self.digests = {(key.key_id, key.epoch): key.certificate_digest for key in self.listed.keys}
         described.ClearField("keys")
 
     def _remember(self, statement: bytes, now: int) -> None:
@@ -503,6 +516,8 @@ class Link:
                     await self.probe()
                 except KeyquorumError as error:
                     self.last_error = error
+                except Exception as error:
+                    self.last_error = _internal_error(self.id, error)
 
     # -- failures -----------------------------------------------------------------------------------------------------
 

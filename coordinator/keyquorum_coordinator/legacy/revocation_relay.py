@@ -8,6 +8,7 @@ from typing import Final
 
 import grpc.aio
 
+from keyquorum_coordinator.custodians.bounds import clamp
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.errors import KeyquorumError
@@ -59,6 +60,7 @@ class RevocationRelay:
         except KeyquorumError as error:
             self._problem(link, f"{error.reason}: {error.message}")
         else:
+            clamp(answer)
             link.revocations = answer.version, answer.digest[:64]
             _log.info("revocations.sent", custodian=link.id, version=answer.version)
 

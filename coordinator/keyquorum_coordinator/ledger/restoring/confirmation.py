@@ -27,6 +27,7 @@ from typing import Final, Literal, TypeAlias
 
 import grpc.aio
 
+from keyquorum_coordinator.custodians.bounds import clamp
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.log import Log
@@ -175,6 +176,7 @@ class Confirmation:
         connection, now = link.connections, time.monotonic()
         try:
             found = await link.ledger_copies.Newest(pb.NewestRequest(log=self._name), timeout=_ANSWER_SECONDS)
+            clamp(found)
             signed = self._open(found.checkpoint, link.id) if found.checkpoint else None
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:

@@ -18,6 +18,7 @@ from typing import Final
 import grpc
 import grpc.aio
 
+from keyquorum_coordinator.custodians.bounds import clamp
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.sequencer import Sequencer
@@ -161,6 +162,7 @@ class Copies:
         try:
             if progress is None or progress.connection != link.connections:
                 found = await link.ledger_copies.Newest(pb.NewestRequest(log=self._name), timeout=_ANSWER_SECONDS)
+                clamp(found)
                 progress = self._progress[link.id] = _Progress(link.connections, found.end, _read(found))
             await self._pass_on(link, progress)
         except grpc.aio.AioRpcError as error:
@@ -192,6 +194,7 @@ class Copies:
                     elif sent.end < size:
                         await self._cut(sent.end, size)
                 kept = await sent.answer
+                clamp(kept)
                 if progress.behind or kept.read < kept.accepted:
                     self._behind(link, kept.read)
                 progress.behind, progress.keeps_tails = kept.read < kept.accepted, kept.keeps_tails
