@@ -69,7 +69,8 @@ def test_a_command_says_when_it_reads_a_time_as_utc(capsys):
 class WithRegions(FakeCoordinator):
     async def Describe(self, request, context):
         answer = await super().Describe(request, context)
-        answer.custodians[0].regions.extend(["eu", "DE", "us-east-1", "\x1b[2J"])
+        for each in answer.custodians:
+            each.regions.extend(["eu", "DE", "us-east-1", "\x1b[2J"])
         return answer
 
 

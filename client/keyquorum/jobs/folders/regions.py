@@ -10,10 +10,13 @@ import logging
 import math
 import re
 import time
+from collections import defaultdict
 from collections.abc import Iterable
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.connection import Connection
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint
 
@@ -26,7 +29,7 @@ _MOST = 1024
 
 
 class Regions:
-    """The regions in the custodians' inventories. Nodes of the first release report none."""
+    """The regions in the inventories of a quorum of custodians. Nodes of the first release report none."""
 
     def __init__(self) -> None:
         self._known: list[str] = []
@@ -35,9 +38,10 @@ class Regions:
     async def spell(self, connection: Connection, given: Iterable[str]) -> tuple[str, ...]:
         """The regions for the manifest. Raises :class:`MalformedError` for a text that cannot be a region."""
         if time.monotonic() - self._asked > _KEEP_SECONDS:
-            described = hint(await connection.unary(connection.cluster.Describe, pb.DescribeClusterRequest()))
-            named = {region for each in described.custodians for region in each.regions}
-            self._known = sorted(filter(_REGION.fullmatch, named))[:_MOST]
+            try:
+                self._known = await _agreed(connection)
+            except KeyquorumError as error:  # the job does not need this hint
+                _LOG.warning("the cluster's regions could not be read: %s", error.message)
             self._asked = time.monotonic() if self._known else -math.inf
         regions = tuple(dict.fromkeys(map(self._spelled, given)))
         if self._known and not set(regions) & set(self._known):
@@ -54,3 +58,16 @@ class Regions:
             known = f"The cluster's regions are: {', '.join(self._known)}." if self._known else ""
             raise wrong("a region", "2 to 32 letters, digits or hyphens, such as eu, DE or us-east-1", region, known)
         return next((each for each in forms if each in self._known), forms[0])
+
+
+async def _agreed(connection: Connection) -> list[str]:
+    described = hint(await connection.unary(connection.cluster.Describe, pb.DescribeClusterRequest()))
+    naming: dict[str, set[str]] = defaultdict(set)
+    for each in described.custodians:
+        for region in filter(_REGION.fullmatch, each.regions[:_MOST]):
+            naming[region].add(each.custodian)
+    if not naming:
+        return []
+    # One lying custodian could add another spelling, or push the true one out of the list.
+    quorum = peek_roster(described.roster).quorum_of()
+    return sorted(region for region, names in naming.items() if quorum.is_qualified(names))[:_MOST]
