@@ -67,6 +67,7 @@ GRACE = 5.0
 """Once enough custodians have answered, the others have at least this many seconds; see :meth:`Driver.ask`."""
 _GRACE_TIMES = 3.0
 _EARLY_BYTES = 1 << 16
+_EPOCH_DIGITS = 16
 _CANCEL_TIMEOUT = 5.0
 _RETRIES = (0.5, 1.0, 2.0)  # seconds between attempts to reach a custodian
 
@@ -151,6 +152,8 @@ class Driver(ABC):
         self.question: Question | None = None
         """What the operator wants custodians to state about a new certificate."""
         self._stored_change = b""
+        self._pending_at: dict[tuple[Step, str], float] = {}
+        """When each custodian last said that a step waits for its admin."""
         self._verified_early: dict[tuple[bytes, str, str], bytes] = {}
         self._stored: dict[Step, dict[str, bytes]] = {}
         self._unsaved: dict[tuple[Step, str], bytes] = {}
@@ -223,7 +226,7 @@ class Driver(ABC):
         :meth:`is_hopeless`. When the answers so far are ``enough``, the remaining custodians get :data:`GRACE` seconds,
         or three times the time so far if that is longer. Custodians that wait for their operators are not limited by
         this. A step that ``yields`` lets releases go first. It waits for admins only while ``patient`` holds for the
-        answers so far.
+        answers so far, and never at a binding step.
         """
         wanted = [name for name in names if name in self.links]
         stored = self._stored.get(step, {})
@@ -231,7 +234,8 @@ class Driver(ABC):
         errors: dict[str, KeyquorumError] = {}
         waiting: set[str] = set()
         hopeless = asyncio.Event()
-        if not patient(answers):
+        # No one can cancel a binding step, so a liar could make it wait for a week.
+        if phase(self.plan.kind, step).binding or not patient(answers):
             hopeless.set()
         total = len(wanted)
         self.tell(CeremonyProgress(self.plan.ceremony_id, step, "", len(answers), total))
@@ -326,13 +330,14 @@ class Driver(ABC):
     async def _until_approved(
         self, step: Step, link: Link, call: Call, waiting: set[str], hopeless: asyncio.Event, done: int, total: int
     ) -> Message:
-        patience, heard = phase(self.plan.kind, step).patience, time.monotonic()
+        patience = phase(self.plan.kind, step).patience
         while True:
             try:
                 answer = await attempts(link, call, patience)
             except UnavailableError:
                 # The custodian has stored the plan for its admin's approval, so it may be restarted meanwhile.
-                if link.id not in waiting or hopeless.is_set() or time.monotonic() - heard > patience:
+                heard = self._pending_at.get((step, link.id))
+                if heard is None or hopeless.is_set() or time.monotonic() - heard > patience:
                     raise
                 await set_within(hopeless, APPROVAL_POLL)
                 continue
@@ -341,7 +346,7 @@ class Driver(ABC):
                     raise
                 if hopeless.is_set() or self.clock() > self.plan.created_at + APPROVAL_PATIENCE:
                     raise
-                heard = time.monotonic()
+                self._pending_at[step, link.id] = time.monotonic()
                 if link.id not in waiting:
                     waiting.add(link.id)
                     await self._waits_for(waiting)
@@ -349,6 +354,7 @@ class Driver(ABC):
                     self.tell(CeremonyProgress(self.plan.ceremony_id, step, "", done, total, waiting=names))
                 await set_within(hopeless, APPROVAL_POLL)
                 continue
+            self._pending_at.pop((step, link.id), None)
             return answer
 
     def signed(self, envelope: bytes, payload_type: str, custodian: str, what: str) -> bytes:
@@ -565,7 +571,8 @@ def stopped(step: Step, errors: Mapping[str, KeyquorumError]) -> KeyquorumError:
     first = min((errors[name] for name in names), key=_says_little)
     said = {name: f"{error.reason}: {error.message}" for name, error in errors.items()}
     causes = "; ".join(f"{', '.join(alike)}: {text}" for alike, text in grouped(said))
-    numbers = [int(number) for error in errors.values() if (number := error.details.get("next_epoch", "")).isdecimal()]
+    named = [error.details.get("next_epoch", "") for error in errors.values()]
+    numbers = [int(each) for each in named if each.isdecimal() and len(each) <= _EPOCH_DIGITS]
     free = {"next_epoch": str(max(numbers))} if numbers else {}
     return type(first)(
         first.reason,

@@ -38,10 +38,11 @@ from keyquorum_coordinator.ceremonies.driver import (
 )
 from keyquorum_coordinator.ceremonies.stream_steps import over_stream
 from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.keys.epochs import store_epoch
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.ceremony.checks import check_certificate, check_commitments, check_present, check_signed
+from keyquorum_core.ceremony.checks import check_commitments, check_present, check_signed
 from keyquorum_core.ceremony.make import (
     CERTIFICATE_TYPE,
     COMMITMENTS_TYPE,
@@ -53,7 +54,7 @@ from keyquorum_core.ceremony.make import (
 )
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, check_header, check_keys
 from keyquorum_core.ceremony.states import Kind, Step, phase
-from keyquorum_core.crypto.signing import merge, open_multi, peek_payload
+from keyquorum_core.crypto.signing import merge, peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.system.logs import logger
@@ -64,13 +65,6 @@ LONG_STEP = 0.5
 """A step that takes more seconds than this is stored, so that people see where a ceremony waits."""
 _FEW_SEEDS = 40
 _MAX_STATEMENT = 1 << 17
-_RETIRE = "UPDATE keys SET state = 'retired', retired_at = ? WHERE key_id = ? AND epoch < ? AND state = 'active'"
-_ACTIVE = """
-INSERT INTO keys (key_id, epoch, state, certificate, certificate_sha256, ceremony_id, created_at)
-VALUES (?, ?, 'active', ?, ?, ?, ?) ON CONFLICT (key_id, epoch) DO UPDATE
-SET state = 'active', certificate = excluded.certificate, certificate_sha256 = excluded.certificate_sha256,
-    ceremony_id = excluded.ceremony_id, created_at = excluded.created_at
-"""
 
 M = TypeVar("M", bound=Message)
 P = ParamSpec("P")
@@ -124,7 +118,8 @@ class Making(Driver):
     async def run(self) -> None:
         certificate = self.certificate
         if certificate:
-            found = await asyncio.to_thread(self._opened, certificate)
+            # It was verified before it was stored. A signer may have left the roster since then.
+            found = await asyncio.to_thread(peek_certificate, certificate)
         else:
             certificate, found = await self._agree()
             await self.enter_activate(certificate)
@@ -214,10 +209,8 @@ class Making(Driver):
         return answer
 
     def _late(self, asked: StepAnswers) -> dict[str, str]:
-        """Custodians that did not get the complete certificate. The epoch is still active if the others are a
-        quorum."""
-        refusals = {name: error for name, error in asked.errors.items() if not isinstance(error, UnavailableError)}
-        if refusals or (asked.errors and not self.plan.quorum.is_qualified(asked.answers)):
+        """The custodians that have not activated the epoch, each with its cause. The others must be a quorum."""
+        if asked.errors and not self.plan.quorum.is_qualified(asked.answers):
             raise stopped(Step.ACTIVATE, asked.errors)
         return {name: f"{error.reason}: {error.message}" for name, error in asked.errors.items()}
 
@@ -484,12 +477,6 @@ class Making(Driver):
         check_signed(found, self.plan, self.plan.quorum, confirmed)  # each signature was verified above
         return whole, found
 
-    def _opened(self, certificate: bytes) -> EpochCertificate:
-        payload, signers = open_multi(
-            certificate, CERTIFICATE_TYPE, self.identities, 1, "epoch certificate", max_bytes=MAX_CERTIFICATE
-        )
-        return check_certificate(payload, self.plan, self.plan.quorum, signers)
-
     # -- the end ------------------------------------------------------------------------------------------------------
 
     async def _finish(self, certificate: bytes, found: EpochCertificate, late: Mapping[str, str]) -> None:
@@ -500,10 +487,8 @@ class Making(Driver):
             self.move(session, Step.DONE)
             self.store(session, error=None)
             self.enter_leaf(session, found.digest)
-            database = within(session)
-            database.execute(_RETIRE, (now, plan.key_id, plan.epoch))
-            made = plan.key_id, plan.epoch, certificate, found.digest, plan.ceremony_id, plan.created_at
-            database.execute(_ACTIVE, made)
+            if store_epoch(within(session), certificate, found, now) == "destroyed":
+                return
             for name, cause in stale.items():
                 session.merge(
                     StaleRow(key_id=plan.key_id, epoch=plan.epoch, custodian=name, since=now, cause=cause[:500])

@@ -125,6 +125,10 @@ class _Run(Followed[CeremonyProgress]):
         self.watched = False
         """Whether a follower wants every report."""
 
+    @property
+    def is_erasing(self) -> bool:
+        return bool(self.events) and self.events[-1].step is Step.ERASE
+
     def add(self, event: CeremonyProgress) -> None:
         self.events.append(event)
         if self.watched or event.is_news:
@@ -234,7 +238,9 @@ class Ceremonies:
         plan = ordered.plan
         run = self._runs.get(plan.ceremony_id)
         if run is None:
-            if self.running >= _MAX_RUNNING:
+            # An erasure waits for every custodian and cannot be cancelled, so a silent one could take all places.
+            erasing = sum(each.is_erasing for each in self._runs.values())
+            if self.running - erasing >= _MAX_RUNNING:
                 raise RefusedError(
                     Reason.QUOTA, "too many ceremonies at the same time", expected=f"at most {_MAX_RUNNING}"
                 )

@@ -12,10 +12,31 @@ from sqlalchemy import select
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.storage.database import Database, KeyRow
 from keyquorum_coordinator.storage.plain import Statements, look_up
+from keyquorum_core.ceremony.make import EpochCertificate
 
-__all__ = ["KnownEpochs", "is_retired"]
+__all__ = ["KnownEpochs", "is_retired", "store_epoch"]
 
 _STATE = "SELECT state FROM keys WHERE key_id = ? AND epoch = ?"
+_NEWEST = "SELECT max(epoch) FROM keys WHERE key_id = ?"
+_RETIRE = "UPDATE keys SET state = 'retired', retired_at = ? WHERE key_id = ? AND epoch < ? AND state = 'active'"
+_STORE = """
+INSERT INTO keys (key_id, epoch, state, certificate, certificate_sha256, ceremony_id, created_at)
+VALUES (?, ?, 'active', ?, ?, ?, ?) ON CONFLICT (key_id, epoch) DO UPDATE
+SET certificate = excluded.certificate, certificate_sha256 = excluded.certificate_sha256,
+    ceremony_id = excluded.ceremony_id, created_at = excluded.created_at
+"""
+
+
+def store_epoch(database: Statements, envelope: bytes, found: EpochCertificate, now: int) -> str:
+    """Store the epoch of a confirmed certificate, and retire all but the key's newest one. Returns the epoch's state.
+
+    A state never moves backwards, because a custodian can delay a certificate until its epoch is destroyed."""
+    plan = found.plan
+    database.execute(_STORE, (plan.key_id, plan.epoch, envelope, found.digest, plan.ceremony_id, plan.created_at))
+    ((newest,),) = database.execute(_NEWEST, (plan.key_id,)).fetchall()
+    database.execute(_RETIRE, (now, plan.key_id, newest))
+    ((state,),) = database.execute(_STATE, (plan.key_id, plan.epoch)).fetchall()
+    return str(state)
 
 
 def is_retired(database: Statements, key_id: str, epoch: int) -> bool:

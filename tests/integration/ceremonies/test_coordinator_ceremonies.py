@@ -11,6 +11,7 @@ import grpc.aio
 import pytest
 
 from keyquorum_coordinator.ceremonies.make import Making
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id
 from keyquorum_core.crypto.signing import Identity, open_multi, sign
@@ -139,7 +140,7 @@ def test_a_certificate_over_a_mebibyte_is_made_whole() -> None:
     }
     whole, _ = generate._whole_certificate(certificate, confirmed)
     assert len(whole) > 1 << 20
-    assert generate._opened(whole) == certificate
+    assert peek_certificate(whole) == certificate
 
 
 async def drain(call: Any) -> None:
@@ -194,11 +195,13 @@ async def test_a_refusal_before_the_certificate_cancels_and_names_who_where_and_
 async def test_after_the_certificate_a_failure_is_not_cancelled_and_can_be_resumed(
     running: Running, committee: FakeCommittee, ceremonies: dict[str, FakeCeremonies]
 ) -> None:
-    ceremonies["jp-1"].errors["activate"] = [StateError(Reason.STATE, "not now")]
+    refusing = sorted(ceremonies)[1:]  # the rest is no quorum
+    for name in refusing:
+        ceremonies[name].errors["activate"] = [StateError(Reason.STATE, "not now")]
     operator = running.caller("operator", "root")
     plan = plan_envelope(committee)
     error = await refusal(drain(operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan))))
-    assert (error.details["custodian"], error.details["step"]) == ("jp-1", "activate")
+    assert (error.details["custodian"], error.details["step"]) == (",".join(refusing), "activate")
     assert not any("cancel" in each.calls for each in ceremonies.values())
     await drain(operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan)))
     assert all(len(set(each.active)) == 1 for each in ceremonies.values())
