@@ -50,6 +50,7 @@ from keyquorum_coordinator.api.services import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
+from keyquorum_coordinator.background import keep_running
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
@@ -450,27 +451,26 @@ class CoordinatorServer:
         if self._logins is not None:
             await self._logins.start()
         self.address = f"{self.config.listen.rpartition(':')[0]}:{port}"
-        self._tasks = [
-            asyncio.create_task(self.confirmation.run()),
-            asyncio.create_task(self.witnesses.run()),
-            asyncio.create_task(self.independent.run()),
-            asyncio.create_task(self.outbox.run()),
-            asyncio.create_task(self.changes.run(self.database, self._trust.roster_envelope)),
-            asyncio.create_task(Announcements(self.fanout, self.outbox, clock=self._clock).forever()),
-            asyncio.create_task(self.certificates.run()),
-            asyncio.create_task(self.storage.run()),
-            asyncio.create_task(self.collateral.run()),
-            asyncio.create_task(self._sweep()),
-            asyncio.create_task(self.job_requests.retention.run()),
-            asyncio.create_task(self._measure()),
-            asyncio.create_task(self._look_ahead()),
-            asyncio.create_task(self.withdrawals.relay()),
-            asyncio.create_task(
-                enter_folder(self.config.path(self.config.bulletins), self.fanout.roster, self.changes)
-            ),
-            asyncio.create_task(self.sealing_keys.forever()),
-            asyncio.create_task(self._resume()),
+        loops = [
+            keep_running(self.confirmation.run),
+            keep_running(self.witnesses.run),
+            keep_running(self.independent.run),
+            keep_running(self.outbox.run),
+            keep_running(self.changes.run, self.database, self._trust.roster_envelope),
+            keep_running(Announcements(self.fanout, self.outbox, clock=self._clock).forever),
+            keep_running(self.certificates.run),
+            keep_running(self.storage.run),
+            keep_running(self.collateral.run),
+            keep_running(self._sweep),
+            keep_running(self.job_requests.retention.run),
+            keep_running(self._measure),
+            keep_running(self._look_ahead),
+            keep_running(self.withdrawals.relay),
+            keep_running(enter_folder, self.config.path(self.config.bulletins), self.fanout.roster, self.changes),
+            keep_running(self.sealing_keys.forever),
+            keep_running(self._resume),
         ]
+        self._tasks = [asyncio.create_task(each) for each in loops]
 
     def _roster_leaf(self) -> RosterInUse:
         roster = self._trust.roster
@@ -532,8 +532,8 @@ class CoordinatorServer:
         else:
             if count:
                 _log.info("ceremonies.resumed", count=count)
-        self._tasks.append(asyncio.create_task(Schedule(self.drills, self._clock).forever()))
-        await self.tending.forever()
+        self._tasks.append(asyncio.create_task(keep_running(Schedule(self.drills, self._clock).forever)))
+        await keep_running(self.tending.forever)
 
     async def _sweep(self) -> None:
         while True:
@@ -589,6 +589,7 @@ class CoordinatorServer:
             await stopping
         self.fanout.tunnels.close()
         await end_tasks(self._tasks)
+        await self.tending.close()
         await self.ceremonies.close()
         await self.witnesses.finish()
         await self.fanout.close()

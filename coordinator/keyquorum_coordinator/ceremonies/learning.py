@@ -6,22 +6,24 @@ import asyncio
 import secrets
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
-from sqlalchemy import select
-from sqlalchemy.orm import Session
-
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
-from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch
+from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.keys.certificates import fetch_certificate
-from keyquorum_coordinator.storage.database import Database, KeyRow
+from keyquorum_coordinator.keys.epochs import store_epoch
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.make import EpochCertificate
+from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
-from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.system.logs import logger
@@ -54,8 +56,8 @@ class Learning:
         self._lost = None if ceremonies.changes is None else LostEpochs(fanout, ceremonies.changes)
         self._next_search = 0.0
 
-    async def learn(self) -> Sequence[KeyEpoch]:
-        """Returns all epochs that the coordinator then knows."""
+    async def learn(self) -> None:
+        """Store the unknown epochs that custodians confirm."""
         epochs = await self._ceremonies.keys()
         known = {(each.key_id, each.epoch) for each in epochs}
         listing: dict[_Where, list[str]] = defaultdict(list)
@@ -72,11 +74,10 @@ class Learning:
         await asyncio.gather(
             *(self._attempt(("learn from", name), partial(self._learn_from, name, doubted[name])) for name in doubted)
         )
-        found_lost = await self._search(known)
-        return await self._ceremonies.keys() if found_lost or listing else epochs
+        await self._search(known)
 
     async def _learn_one(self, key_id: str, number: int) -> None:
-        await self._store(await fetch_certificate(self._fanout.links, await self._rosters(), key_id, number))
+        await self._store(await self._fetch(self._fanout.links, await self._rosters(), key_id, number))
 
     async def _learn_from(self, name: str, doubted: Sequence[_Where]) -> None:
         """A liar can invent epochs and answer slowly. So its time is limited, and only its own epochs wait for it."""
@@ -87,9 +88,7 @@ class Learning:
             async with asyncio.timeout(_DOUBTED_SECONDS):
                 for where in reversed(doubted):
                     try:
-                        envelope = await fetch_certificate(link, rosters, *where)
-                        await self._require_real(envelope, rosters)
-                        real.append(envelope)
+                        real.append(await self._fetch(link, rosters, *where))
                     except KeyquorumError as error:
                         problem = error
         if not real:
@@ -97,68 +96,74 @@ class Learning:
         for envelope in real:
             await self._store(envelope)
 
-    async def _require_real(self, envelope: bytes, rosters: Sequence[Roster]) -> None:
-        """A void certificate has valid signatures too. Clients would refuse every list of keys that has it."""
+    async def _fetch(self, links: Mapping[str, Link], rosters: Sequence[Roster], key_id: str, number: int) -> bytes:
+        return await fetch_certificate(links, rosters, key_id, number, confirm=partial(self._require_real, rosters))
+
+    async def _require_real(self, rosters: Sequence[Roster], found: EpochCertificate) -> None:
+        """Raise ``EPOCH`` unless custodians confirm this certificate. Valid signatures are not enough: it can be void,
+        erased, or forged by a quorum of an earlier roster. Clients would refuse every list of keys that has it."""
+        if not (self._is_listed(found) or await self._is_stated(rosters, found)):
+            raise RefusedError(Reason.EPOCH, f"no quorum confirms epoch {found.plan.key_id}/{found.plan.epoch}")
+
+    def _is_listed(self, found: EpochCertificate) -> bool:
+        """Whether enough custodians describe themselves as holders of this certificate."""
+        where = found.plan.key_id, found.plan.epoch
+        # The list of an absent or restored custodian can be older than an erasure.
+        current = [link for link in self._fanout.links.values() if link.connected and not link.restored]
+        digests = {link.id: link.digests[where] for link in current if where in link.digests}
+        holders = [name for name, digest in digests.items() if digest == found.digest]
+        if self._fanout.quorum.is_qualified(holders):
+            return True
+        if self._fanout.roster.cluster_id:
+            return False
+        # Without the ledger, only its holders know an epoch of an earlier committee.
+        return len(holders) == len(digests) and found.plan.quorum.is_qualified(holders)
+
+    async def _is_stated(self, rosters: Sequence[Roster], found: EpochCertificate) -> bool:
+        """Whether a quorum states that the epoch is real, and not erased."""
         changes, quorum = self._ceremonies.changes, self._fanout.quorum
         if changes is None or not self._fanout.roster.cluster_id:
-            return
-        found = await asyncio.to_thread(peek_certificate, envelope)
+            return False
         claimed = ClaimedEpoch(found.plan.key_id, found.plan.epoch, found.digest)
-        question = Question(secrets.token_hex(16), changes=(claimed.digest,), keys=(claimed.name,))
-        stated = (await asyncio.to_thread(changes.verified, question, await changes.ask(question))).current
+        tag = epoch_topic(claimed.key_id, claimed.epoch).tag
+        question = Question(secrets.token_hex(16), topics=(tag,), changes=(claimed.digest,), keys=(claimed.name,))
+        current = (await asyncio.to_thread(changes.verified, question, await changes.ask(question))).current
+        stated = {name: each for name, each in current.items() if not _says_erased(each, claimed, tag)}
+        if claimed.is_decided(stated, quorum):
+            return True
         is_older = any(each.digest == found.plan.roster_digest and not each.cluster_id for each in rosters)
-        if not claimed.is_decided(stated, quorum) and not (is_older and claimed.is_uncontested(stated, quorum)):
-            raise RefusedError(Reason.EPOCH, f"no quorum of custodians confirms epoch {claimed.name}")
+        return is_older and claimed.is_uncontested(stated, quorum)
 
-    async def _search(self, known: set[tuple[str, int]]) -> bool:
-        """Learn the epochs that only the ledger has, if a search is due. Returns whether there were any."""
+    async def _search(self, known: set[tuple[str, int]]) -> None:
+        """Learn the epochs that only the ledger has, if a search is due."""
         if self._lost is None or not self._fanout.roster.cluster_id or time.monotonic() < self._next_search:
-            return False
+            return
         if not self._fanout.quorum.is_qualified([link.id for link in self._fanout.links.values() if link.connected]):
-            return False
+            return
         found = await self._lost.find(known)
         if found is None:
-            return False
+            return
         self._next_search = time.monotonic() + _SEARCH_PAUSE
         for key_id, numbers in sorted(found.items()):
             await self._attempt(("lost", key_id), partial(self._learn_lost, self._lost, key_id, numbers))
-        return bool(found)
 
     async def _learn_lost(self, lost: LostEpochs, key_id: str, numbers: set[int]) -> None:
         async for envelope in lost.certificates(key_id, numbers):
             await self._store(envelope)
 
     async def _store(self, envelope: bytes) -> None:
-        """Add the epoch of a verified certificate."""
-        plan = peek_certificate(envelope).plan
-        key_id, number, now = plan.key_id, plan.epoch, self._now()
-
-        def work(session: Session) -> None:
-            stored = session.get(KeyRow, (key_id, number))
-            if stored is not None and stored.state == "destroyed":  # while the certificate was on its way
-                return
-            later = session.scalars(
-                select(KeyRow).where(KeyRow.key_id == key_id, KeyRow.epoch > number).order_by(KeyRow.epoch)
-            ).first()
-            session.merge(
-                KeyRow(
-                    key_id=key_id,
-                    epoch=number,
-                    state="active" if later is None else "retired",
-                    certificate=envelope,
-                    ceremony_id=plan.ceremony_id,
-                    created_at=plan.created_at,
-                    retired_at=None if later is None else now,
-                )
-            )
-            for earlier in session.scalars(
-                select(KeyRow).where(KeyRow.key_id == key_id, KeyRow.epoch < number, KeyRow.state == "active")
-            ):
-                earlier.state, earlier.retired_at = "retired", now
-
-        await self._database.write(work)
-        _log.info("key.found", key=key_id, epoch=number)
+        """Add the epoch of a confirmed certificate."""
+        found, now = peek_certificate(envelope), self._now()
+        await self._database.write(lambda session: store_epoch(within(session), envelope, found, now))
+        _log.info("key.found", key=found.plan.key_id, epoch=found.plan.epoch)
 
     async def _rosters(self) -> list[Roster]:
         present = self._fanout.roster
         return [present, *await self._database.read(lambda x: list(map(peek_roster, older_rosters(x, present))))]
+
+
+def _says_erased(statement: Statement, claimed: ClaimedEpoch, tag: str) -> bool:
+    if statement.topic(tag).decided_means == ERASED:
+        return True
+    # An erasure from before the ledger's say leaves a certificate without seeds.
+    return statement.keys.get(claimed.name) == claimed.held and claimed.name not in statement.holds

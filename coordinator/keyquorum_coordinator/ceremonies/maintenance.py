@@ -2,11 +2,15 @@
 
 The coordinator does not decide when they are due. The operators signed a policy into the key's plan, and custodians
 refuse a ceremony that comes too early. A failed attempt is repeated with longer and longer pauses, up to an hour.
+
+Each custodian's return, each custodian's repairs, and the keys' schedule have a task of their own. A round starts those
+that are not running, so a slow custodian holds up neither the others' repairs nor the next round.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import aclosing
@@ -27,9 +31,10 @@ from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.storage.database import Database, JobRow, KeyRow, StaleRow
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, failure
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.waiting import end_tasks
 
 __all__ = ["Tending"]
 
@@ -77,6 +82,9 @@ class Tending:
         self._pauses: dict[Hashable, tuple[float, float]] = {}
         self._unapproved: list[CeremonyPlan] = []
         """The ceremonies that had to wait for an admin."""
+        self._ordering: set[tuple[Kind, str]] = set()
+        """Kind and target of the ceremonies that tasks follow now."""
+        self._tasks: dict[Hashable, asyncio.Task[None]] = {}
 
     def wake(self) -> None:
         """Start the next round now."""
@@ -87,7 +95,7 @@ class Tending:
         while True:
             self._wake.clear()
             try:
-                await self.look()
+                await self.look(wait=0)
             except KeyquorumError as error:
                 _log.error("maintenance.failed", reason=str(error.reason), message=error.message)
             try:
@@ -96,32 +104,64 @@ class Tending:
             except TimeoutError:
                 continue
 
-    async def look(self) -> None:
-        """Do one round: first update the list of epochs, then start what is due."""
-        for name in self._vouching.waiting():
-            await self._attempt(("restored", name), partial(self._vouch, name))
-        epochs = await self._learning.learn()
+    async def look(self, wait: float = 10.0) -> None:
+        """Do one round: first update the list of epochs, then start what is due. Work that takes more than ``wait``
+        seconds continues in the background."""
+        returning = self._vouching.waiting()
+        for name in returning:
+            self._start(("restored", name), partial(self._attempt, ("restored", name), partial(self._vouch, name)))
+        await self._learning.learn()
+        epochs = await self._notice(await self._ceremonies.keys())  # learning takes time
+        await self._attempt("resume", self._resume)
+        for name in sorted(set(returning).union(*(each.stale for each in epochs))):
+            self._start(("repairs", name), partial(self._repair_all, name))
+        self._start("schedule", self._follow_schedule)
+        await asyncio.wait(self._tasks.values(), timeout=wait)
+
+    async def close(self) -> None:
+        """End the work that rounds have started."""
+        await end_tasks(self._tasks.values())
+
+    def _start(self, what: Hashable, work: Callable[[], Awaitable[None]]) -> None:
+        """Run ``work`` in a task, unless that of an earlier round still runs."""
+
+        async def logged() -> None:
+            try:
+                await work()
+            except Exception as error:
+                _log_failure(what, error)
+
+        if what not in self._tasks or self._tasks[what].done():
+            self._tasks[what] = asyncio.create_task(logged())
+
+    # -- what is due --------------------------------------------------------------------------------------------------
+
+    async def _follow_schedule(self) -> None:
         relayed = not self._fanout.roster.cluster_id  # otherwise custodians read notices in the ledger
         connected = [link for link in self._fanout.links.values() if link.connected and relayed]
         await asyncio.gather(
             *(self._attempt(("notices", link.id), partial(self.notices.relay, link)) for link in connected)
         )
-        epochs = await self._notice(await self._ceremonies.keys() if connected else epochs)  # relaying takes time
+        epochs = await self._ceremonies.keys()
         newest = {each.key_id: each.epoch for each in reversed(epochs)}
         drilled = await self._spared()
         for each in epochs:
-            where = (each.key_id, each.epoch)
-            spared = each.key_id in drilled
-            if not spared and each.state == "active" and newest[each.key_id] == each.epoch:
-                await self._attempt(("rotate", *where), partial(self._rotate, each))
-            for name in each.stale if each.state != "destroyed" else ():
-                await self._attempt(("repair", *where, name), partial(self._repair, each, name))
-                self._mended[each.key_id, each.epoch, name] = self._clock()
-            if not spared and each.state == "retired":
-                await self._attempt(("destroy", *where), partial(self._retire, each))
-        await self._attempt("resume", self._resume)
+            if each.key_id in drilled:
+                continue
+            if each.state == "active" and newest[each.key_id] == each.epoch:
+                await self._attempt(("rotate", each.key_id, each.epoch), partial(self._rotate, each))
+            if each.state == "retired":
+                await self._attempt(("destroy", each.key_id, each.epoch), partial(self._retire, each))
 
-    # -- what is due --------------------------------------------------------------------------------------------------
+    async def _repair_all(self, name: str) -> None:
+        if ("restored", name) in self._tasks:  # it takes part in no ceremony before it has rejoined
+            await asyncio.wait([self._tasks["restored", name]])
+        for each in await self._ceremonies.keys():
+            if name in each.stale and each.state != "destroyed":
+                which = each.key_id, each.epoch, name
+                self._mended[which] = math.inf  # a round during the repair must not find the same loss again
+                await self._attempt(("repair", *which), partial(self._repair, each, name))
+                self._mended[which] = self._clock()
 
     async def _rotate(self, epoch: KeyEpoch) -> None:
         plan = (await self._certified(epoch)).plan
@@ -191,8 +231,16 @@ class Tending:
         if target in waiting and waiting[target].key_id == epoch.key_id:
             raise _waits(waiting[target])
         # Ceremonies that wait must not take all places from those of the operators.
-        if target in waiting or len(waiting) >= _MAX_WAITING:
+        busy = {name for each, name in self._ordering if each is kind}.union(waiting)
+        if target in busy or len(busy) >= _MAX_WAITING:
             return
+        self._ordering.add((kind, target))
+        try:
+            await self._plan_and_follow(epoch, kind, number, target)
+        finally:
+            self._ordering.discard((kind, target))
+
+    async def _plan_and_follow(self, epoch: KeyEpoch, kind: Kind, number: int, target: str) -> None:
         plan = policy_plan(
             await self._certified(epoch),
             kind,
@@ -268,9 +316,11 @@ class Tending:
         if not lacking:
             return
         now = self._now()
+        # A liar can name any text and any number.
+        known = {(each.key_id, each.epoch) for each in await self._ceremonies.keys()}
 
         def work(session: Session) -> None:
-            for key_id, number in lacking:
+            for key_id, number in known.intersection(lacking):
                 row = session.get(KeyRow, (key_id, number))
                 if row is not None and row.state != "destroyed":
                     cause = "the epoch is newer than the backup from which the custodian was restored"
@@ -288,9 +338,9 @@ class Tending:
             return
         try:
             await work()
-        except KeyquorumError as error:
+        except Exception as error:
             self._pauses[what] = (time.monotonic() + pause, min(2 * pause, _LONGEST_PAUSE))
-            _log.warning("maintenance.postponed", what=str(what), reason=str(error.reason), message=error.message)
+            _log_failure(what, error)
         else:
             self._pauses.pop(what, None)
 
@@ -303,6 +353,13 @@ class Tending:
 
     def _now(self) -> int:
         return int(self._clock())
+
+
+def _log_failure(what: Hashable, error: Exception) -> None:
+    if isinstance(error, KeyquorumError):
+        _log.warning("maintenance.postponed", what=str(what), reason=str(error.reason), message=error.message)
+    else:
+        _log.error("maintenance.internal_error", what=str(what), **failure(error))
 
 
 def _is_same_order(running: CeremonyPlan, new: CeremonyPlan) -> bool:

@@ -18,6 +18,7 @@ import grpc.aio
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.backup.testimony_checks import open_testimony
+from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
@@ -76,8 +77,8 @@ class Vouching:
             return []
         self._said.pop(name, None)
         link.restored, link.unheard = False, frozenset()  # the next probe reads which testimonies it still lacks
-        lacking = [(each.key_id, each.epoch) for each in vouched.lacking]
-        _log.warning("custodian.rejoined", custodian=name, testified=list(vouched.testified), lacking=lacking)
+        lacking = [(each.key_id, each.epoch) for each in vouched.lacking[:MAX_EPOCHS]]
+        _log.warning("custodian.rejoined", custodian=name, testified=vouched.testified[:64], lacking=lacking[:64])
         return lacking
 
     async def _testimony(self, link: Link, subject: str, asked: pb.ChallengeResponse) -> pb.TestifyResponse | None:

@@ -16,7 +16,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_coordinator.background import Followed
+from keyquorum_coordinator.background import Followed, keep_running
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import DrillSettings
 from keyquorum_coordinator.custodians.fanout import Fanout
@@ -369,7 +369,7 @@ class Drills:
             _log.error("drill.taken_over", drill=drill_id)
             lost()
 
-        task = asyncio.create_task(beat())
+        task = asyncio.create_task(keep_running(beat))
         try:
             yield
         finally:

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
 import grpc.aio
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
-from keyquorum_core.ceremony.make import MAX_CERTIFICATE
+from keyquorum_core.ceremony.make import MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
@@ -26,12 +26,20 @@ _TIMEOUT = 30.0
 
 
 async def fetch_certificate(
-    links: Mapping[str, Link], rosters: Sequence[Roster], key_id: str, epoch: int, digest: str = ""
+    links: Mapping[str, Link],
+    rosters: Sequence[Roster],
+    key_id: str,
+    epoch: int,
+    digest: str = "",
+    *,
+    confirm: Callable[[EpochCertificate], Awaitable[None]] | None = None,
 ) -> bytes:
     """An epoch's certificate from any custodian that has it, verified under one of ``rosters``. Raises ``UNAVAILABLE``.
 
     With ``digest``, only the certificate with this digest is accepted. If its roster is lost, it cannot be verified
-    here. The result is then the envelope that most custodians send."""
+    here. The result is then the envelope that most custodians send.
+
+    If ``confirm`` raises an error for a verified certificate, the next answer is tried."""
     request = pb.GetCertificateRequest(key_id=key_id, epoch=epoch)
     unverified: Counter[bytes] = Counter()
 
@@ -53,6 +61,8 @@ async def fetch_certificate(
                     continue
                 # A lying custodian that answers first could send the right payload with false signatures.
                 await asyncio.to_thread(open_certificate, envelope, rosters)
+                if confirm is not None:
+                    await confirm(found)
                 return envelope
     finally:
         for task in calls:

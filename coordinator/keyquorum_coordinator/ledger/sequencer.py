@@ -300,6 +300,9 @@ class Sequencer:
                 except KeyquorumError as error:
                     _log.error("ledger.tiles_not_written", reason=str(error.reason), message=error.message)
                     await asyncio.sleep(_SEAL_RETRY)
+                except Exception as error:
+                    _log.error("ledger.internal_error", **failure(error))
+                    await asyncio.sleep(_SEAL_RETRY)
         finally:
             self._sealing = None
 

@@ -252,8 +252,8 @@ async def test_a_custodian_that_does_not_approve_its_own_repair_holds_up_no_othe
         await scene.run(await scene.plan(Kind.ROTATE, key_id))
         await scene.up(name)
         await until(lambda: all(link.connected for link in scene.running.server.fanout.links.values()))
-    monkeypatch.setattr(scene.committee.nodes["is-1"].ceremonies.approvals, "automatic", lambda _: False)
-    for _ in range(2):
+        approvals = scene.committee.nodes["is-1"].ceremonies.approvals
+        monkeypatch.setattr(approvals, "automatic", lambda kind: kind != "repair")
         await asyncio.wait_for(scene.running.server.tending.look(), 20)
     assert (await scene.epochs("key-2"))[0].stale == ([] if has_room else ["no-1"])
     assert scene.running.server.ceremonies.running == 1

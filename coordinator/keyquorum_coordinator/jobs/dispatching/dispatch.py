@@ -21,6 +21,7 @@ from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import Any
 
+from keyquorum_coordinator.background import keep_running
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of, naming_clock
 from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS, Gathering
@@ -87,7 +88,7 @@ class Dispatcher:
         matched = asyncio.create_task(self._matched.wait())
         self._woken.set()
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._match_until_none_waits())
+            self._task = asyncio.create_task(keep_running(self._match_until_none_waits))
         try:
             first: list[asyncio.Future[Any]] = [future, matched]
             await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from keyquorum_coordinator.background import keep_running
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.storage.database import ClockRow, Database
 from keyquorum_core.errors import UnavailableError
@@ -43,7 +44,9 @@ class StorageHealth:
                 await asyncio.sleep(_EVERY_SECONDS)
                 await self.look(name, check)
 
-        await asyncio.gather(forever(DATABASE, self.check_database), forever(ARTIFACTS, self.check_artifacts))
+        await asyncio.gather(
+            keep_running(forever, DATABASE, self.check_database), keep_running(forever, ARTIFACTS, self.check_artifacts)
+        )
 
     async def look(self, name: str, check: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run one check and note its result."""
