@@ -24,10 +24,12 @@ from keyquorum_core.ceremony.destroy import (
     check_consents,
     check_receipts,
 )
+from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Step, phase
 from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.crypto.signing import merge, peek_payload
+from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
@@ -75,7 +77,8 @@ class Destroying(Driver):
         else:
             consent = Consent.parse(self.signed(response.statement, CONSENT_TYPE, link.id, "consent"))
         check_consents(self.plan, [link.id], {link.id: consent})
-        return response
+        # A liar could pad its answer, which stays stored for as long as it withholds its receipt.
+        return pb.ProposeResponse(statement=compact(response.statement, MAX_CERTIFICATE))
 
     @staticmethod
     def _erasure(consents: Mapping[str, bytes]) -> bytes:
@@ -93,7 +96,9 @@ class Destroying(Driver):
         response: pb.EraseResponse = await link.ceremonies.Erase(request, timeout=attempt)
         payload = self.signed(response.receipt, DESTRUCTION_RECEIPT_TYPE, link.id, "receipt")
         check_receipts(self.plan, [link.id], {link.id: DestructionReceipt.parse(payload)})
-        return response
+        # Receipts are kept for good, and a liar can pad its envelope. This writes it anew.
+        receipt = merge([response.receipt], "receipt", MAX_CERTIFICATE)
+        return pb.EraseResponse(receipt=receipt, backups=response.backups, unlisted_backups=response.unlisted_backups)
 
     async def _finish(self, envelopes: dict[str, bytes], backups: str) -> None:
         """Store the receipts of all custodians. ``backups`` says where backups still contain seeds."""

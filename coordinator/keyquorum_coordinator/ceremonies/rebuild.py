@@ -29,6 +29,7 @@ from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.parts import co_holders
 from keyquorum_core.ceremony.rebuild import (
     GIFT_TYPE,
@@ -39,13 +40,16 @@ from keyquorum_core.ceremony.rebuild import (
     check_gift,
     check_rebuilt,
 )
-from keyquorum_core.ceremony.states import Kind, Step, phase
-from keyquorum_core.crypto.signing import open_envelope
+from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, Kind, Step, phase
+from keyquorum_core.crypto.signing import merge, open_envelope
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 __all__ = ["Rebuilding"]
+
+_FIRST_PAUSE = 4.0  # seconds between the attempts of a repair that waits for admins
+_LONGEST_PAUSE = 600.0
 
 
 class Rebuilding(Driver):
@@ -63,24 +67,32 @@ class Rebuilding(Driver):
             await self._repair(propose)
 
     async def _repair(self, propose: pb.ProposeRequest) -> None:
-        """Try without admins, and again after each approval. A co-holder could claim for a week that it needs one."""
+        """Try without admins, and again after each approval or pause. A co-holder could claim for a week that it
+        needs an approval, while the fault of another custodian has long passed."""
         tried: set[str] = set()
 
         def needs_more(answered: Collection[str]) -> bool:
             return tried.issuperset(answered) or not self._are_enough(answered)
 
-        asked, is_last = await self._propose(propose, lambda _: False), False
+        asked = await self._propose(propose, lambda _: False)
+        is_last, pause = not _waiting(asked.errors), _FIRST_PAUSE
         while True:
             try:
                 return await self._rebuild(propose, asked)
             except OvertakenError:
                 raise
             except KeyquorumError:
-                if is_last or not _waiting(asked.errors):
+                if is_last:
                     raise
             tried.update(asked.answers)
-            asked = await self._propose(propose, needs_more)
-            is_last = needs_more(asked.answers)
+            try:
+                async with asyncio.timeout(pause):
+                    asked = await self._propose(propose, needs_more)
+                is_last = needs_more(asked.answers) or not _waiting(asked.errors)
+            except TimeoutError:
+                asked = await self._propose(propose, lambda _: False)
+                is_last = self.clock() > self.plan.created_at + APPROVAL_PATIENCE
+                pause = min(2 * pause, _LONGEST_PAUSE)
 
     def _are_enough(self, answered: Collection[str]) -> bool:
         return self.plan.target in answered and self._uncovered(answered) is None
@@ -204,6 +216,8 @@ class Rebuilding(Driver):
             payload = self.signed(envelope, REBUILD_RECEIPT_TYPE, plan.target, "receipt")
             receipt = RebuildReceipt.parse(payload)
             check_rebuilt(plan, receipt)
+            # Receipts are kept for good, and a liar can pad its envelope. This writes it anew.
+            envelope = merge([envelope], "receipt", MAX_CERTIFICATE)
         wrong = ", ".join(f"{name} ({count} seeds)" for name, count in sorted(receipt.wrong.items()))
 
         def work(session: Session) -> None:
