@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 
 import grpc.aio
-from sqlalchemy import delete, select, tuple_
+from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Fanout
@@ -70,10 +70,12 @@ class SealingKeys:
                 problems[name] = from_rpc_error(error, f"custodian {name}")
 
         def store(session: Session) -> dict[str, bytes]:
-            destroyed = select(KeyRow.key_id, KeyRow.epoch).where(KeyRow.state == "destroyed")
-            session.execute(
-                delete(EndorsementRow).where(tuple_(EndorsementRow.key_id, EndorsementRow.epoch).in_(destroyed))
-            )
+            live = select(KeyRow.epoch).where(KeyRow.state != "destroyed")
+            endorsed = live.where(KeyRow.key_id == EndorsementRow.key_id, KeyRow.epoch == EndorsementRow.epoch)
+            session.execute(delete(EndorsementRow).where(~endorsed.exists()))
+            # A liar endorses every epoch that a caller invents.
+            if session.scalar(live.filter_by(key_id=key_id, epoch=epoch)) is None:
+                return {name: answer.SerializeToString() for name, answer in fresh.items()}
             for name, answer in fresh.items():
                 session.merge(
                     EndorsementRow(key_id=key_id, epoch=epoch, custodian=name, answer=answer.SerializeToString())

@@ -27,7 +27,7 @@ from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import MAX_ATTACHED, Question, Statement
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
@@ -219,13 +219,15 @@ class Changes:
         async def take(link: Link) -> None:
             try:
                 answer = await link.ledger_copies.Newest(NewestRequest(offers=True), timeout=_ANSWER_SECONDS)
-                for content in answer.offers:
-                    await self.contents.keep_offered(content, link.id)
+                for position, content in enumerate(answer.offers):
+                    await self.contents.keep_offered(content, link.id, position)
                     await self.append(content)
             except grpc.aio.AioRpcError:
                 return  # it is asked again soon
             except KeyquorumError as error:
                 _log.warning("ledger.offer_refused", custodian=link.id, reason=str(error.reason), message=error.message)
+            except Exception as error:  # the offers of the others must still enter
+                _log.error("ledger.internal_error", custodian=link.id, **failure(error))
 
         if decide:  # in a new log, an offer must not get in front of the old changes
             await self._rosters_entered.wait()

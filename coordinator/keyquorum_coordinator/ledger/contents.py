@@ -44,6 +44,8 @@ _DAILY: Final = 256 << 20
 """Bytes of changes for each owner and kind, and of offers and reports for each custodian. They are never deleted."""
 _LEAST: Final = 4096
 """What the smallest offer counts as. A signature is larger."""
+_FREE_REPEATS: Final = 64
+"""Offers in one answer. An honest custodian repeats its few until it reads them, which must not use up its quota."""
 _MALFORMED: Final = ""
 """The kind of a content that cannot be read."""
 _ANSWER_SECONDS: Final = 5.0
@@ -99,9 +101,13 @@ class Contents:
             self._recent[row.content_sha256] = row.content
         return store
 
-    async def keep_offered(self, content: bytes, custodian: str) -> None:
-        """Store a change that a custodian offers. Raises as :meth:`keep`, and as :func:`open_successor`."""
+    async def keep_offered(self, content: bytes, custodian: str, position: int = 0) -> None:
+        """Store a change that a custodian offers, at this ``position`` in its answer. Raises as :meth:`keep`, and as
+        :func:`open_successor`."""
         if await self.stored(hashlib.sha256(content).hexdigest()) is not None:
+            # A liar could keep the database busy with one change.
+            if position >= _FREE_REPEATS:
+                self._charge(custodian, len(content))
             return
         if (await self._database.call(name_of, content)).topic == ROSTER:
             await self._require_follows(content, custodian)
