@@ -1,0 +1,319 @@
+"""One custodian's answers neither stop an honest coordinator, nor mislead it, nor fill its database."""
+
+import asyncio
+from unittest.mock import AsyncMock
+
+import pytest
+from sqlalchemy import delete, func, select
+
+from keyquorum.jobs.folders.regions import Regions
+from keyquorum_coordinator import background
+from keyquorum_coordinator.ceremonies import driver, manager, rebuild
+from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.ceremonies.make import Making
+from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.ledger import contents
+from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow
+from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.roster import RELEASE
+from keyquorum_custodian.ceremonies.steps import Steps
+from keyquorum_custodian.drills.faults import faults_of
+from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.v1.ledger_copies_pb2 import NewestResponse
+from keyquorum_protos.v1.restoration_pb2 import ChallengeResponse, VouchResponse
+from keyquorum_runtime.waiting import end_tasks
+from tests.adversarial.ceremonies.test_misled_coordinator import describe_more, probe
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, printed, scene
+from tests.adversarial.promises.test_real_epochs import invent
+from tests.adversarial.reports.test_earlier_quorums import grow
+from tests.support.client_world import job_folder
+from tests.support.custodian import TWO_OF_THREE, build_committee
+from tests.support.scenes.ceremony_scene import open_scene, refusal
+
+__all__ = ["older", "scene"]
+
+FOREVER = Tending.forever
+LIAR = "ch-1"
+NO = StateError(Reason.STATE, "no")
+MY_ADMIN = StateError(Reason.APPROVAL, "my admin must approve")
+
+
+def answers(monkeypatch, stub, who=LIAR, **calls):
+    """Replace one custodian's answers. Each function gets the real call and the request."""
+    honest = getattr(Link, stub).fget
+
+    class Lying:
+        def __init__(self, real):
+            self.real = real
+
+        def __getattr__(self, name):
+            real = getattr(self.real, name)
+            return (lambda request, **_: calls[name](real, request)) if name in calls else real
+
+    monkeypatch.setattr(Link, stub, property(lambda link: Lying(honest(link)) if link.id == who else honest(link)))
+
+
+def always(answer):
+    return AsyncMock(return_value=answer)
+
+
+def describes(monkeypatch, **fields):
+    async def describe(real, _):
+        answer = await real(pb.DescribeRequest())
+        for name in fields:
+            answer.ClearField(name)
+        answer.MergeFrom(pb.DescribeResponse(**fields))
+        return answer
+
+    answers(monkeypatch, "stub", Describe=describe)
+
+
+def refuses(monkeypatch, step, error, who=LIAR):
+    honest = getattr(Steps, step)
+
+    async def lie(self, *arguments, **options):
+        if self._seat.me == who:
+            raise error
+        return await honest(self, *arguments, **options)
+
+    monkeypatch.setattr(Steps, step, lie)
+
+
+async def until(holds):
+    async with asyncio.timeout(20):
+        while not holds():  # noqa: ASYNC110 - the coordinator has no event for it
+            await asyncio.sleep(0.05)
+
+
+async def lose(scene, name):
+    """The custodian loses an epoch. Returns a function that says whether it has it again."""
+    await scene.generate("zebra", policy=KeyPolicy(canary=True))
+    await scene.running.server.tending.look()
+    victim = scene.committee.nodes[name]
+    faults_of(victim).inject("ab" * 16, "zebra", "lost", seconds=1)
+    await probe(scene)
+    return lambda: victim.keystore.epoch("zebra", 1) is not None
+
+
+async def destroy(scene, key_id, epoch):
+    task = asyncio.create_task(scene.run(await scene.plan(Kind.DESTROY, key_id, epoch)))
+    await until(lambda: scene.approve() or task.done())
+    await task
+
+
+async def resume(scene):
+    ceremonies = scene.running.server.ceremonies
+    await ceremonies.resume()
+    await until(lambda: not ceremonies.running)
+    assert not await ceremonies.records(running=True)
+
+
+async def forget_epochs(scene):
+    await scene.running.server.database.write(lambda session: session.execute(delete(KeyRow)))
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(driver, "APPROVAL_POLL", 0.1)
+
+
+@pytest.fixture
+async def four(tmp_path, monkeypatch):
+    """With "2 of 4", honest co-holders have all seeds."""
+    monkeypatch.setattr(Tending, "forever", AsyncMock())
+    names = [("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("se-1", "SE")]
+    async with open_scene(build_committee(tmp_path / "custodians", names, TWO_OF_THREE), tmp_path / "co") as scene:
+        await scene.generate()
+        async with connect(scene) as client:
+            (await client.data_key("key-1", **ABOUT)).close()
+        await next_roster(scene, oldest_release=RELEASE)
+        yield scene
+
+
+async def test_the_real_certificate_is_learned_after_a_forged_one(scene, monkeypatch):
+    false = invent(scene.committee, "key-1", 3)
+    await grow(scene)
+    real = (await scene.run(await scene.plan(Kind.ROTATE)))[-1].certificate
+    await forget_epochs(scene)
+
+    async def later(real, request):
+        await asyncio.sleep(0.2)
+        return await real(request)
+
+    for name in scene.committee.ids:
+        answer = always(pb.GetCertificateResponse(certificate=false)) if name == "is-1" else later
+        answers(monkeypatch, "ceremonies", name, GetCertificate=answer)
+    await probe(scene)
+    await scene.running.server.tending.look()
+    assert await scene.running.server.ceremonies.certificate("key-1", 3) == real
+
+
+@pytest.mark.parametrize("upgrade", ["before", "after", "never"])
+async def test_an_erased_epoch_is_not_learned(older, monkeypatch, upgrade):
+    if upgrade == "before":
+        await next_roster(older, oldest_release=RELEASE)
+    digest = peek_certificate((await older.generate("gone"))[-1].certificate).digest
+    await destroy(older, "gone", 1)
+    if upgrade == "after":
+        await next_roster(older, oldest_release=RELEASE)
+    await forget_epochs(older)
+    claimed = pb.KeyEpoch(key_id="gone", epoch=1, state="active", certificate_digest=digest)
+    describe_more(monkeypatch, older.committee.nodes[LIAR], [claimed])
+    await probe(older)
+    await older.running.server.tending.look()
+    assert not await older.running.server.ceremonies.keys("gone")
+
+
+@pytest.mark.parametrize("upgraded", [False, True])
+async def test_huge_numbers_stop_neither_status_nor_submit(older, monkeypatch, tmp_path, upgraded):
+    if upgraded:
+        await next_roster(older, oldest_release=RELEASE)
+    huge = {each.name: 2**63 for each in pb.DescribeResponse.DESCRIPTOR.fields if each.type == each.TYPE_UINT64}
+    keys = [{"key_id": "\0", "epoch": 1}, {"key_id": "key-1", "epoch": 2**63}]
+    describes(monkeypatch, **huge, keys=keys, keys_digest="x", ledger_vouchers=[{"until": 2**63}])
+    await probe(older)
+    link = older.running.server.fanout.links[LIAR]
+    assert not link.keys
+    assert link.described.ledger_vouchers[0].until < 2**38
+    async with connect(older) as client:
+        assert printed(await client.status())
+        await client.submit(job_folder(tmp_path / "job"), key="key-1")
+
+
+async def test_regions_need_a_quorum_and_are_only_a_hint(older, monkeypatch):
+    true = older.running.server.fanout.links[LIAR].described.regions[0]
+    describes(monkeypatch, regions=[true.swapcase(), *(f"0{n}" for n in range(1024))])
+    await probe(older)
+    async with connect(older) as client:
+        connection = client._session.connection("owner")
+        assert await Regions().spell(connection, [true, true.swapcase()]) == (true,)
+        monkeypatch.setattr(connection, "unary", AsyncMock(side_effect=NO))
+        assert await Regions().spell(connection, [true]) == (true,)
+
+
+async def test_a_returning_custodian_lacks_only_known_epochs(older, monkeypatch):
+    lacking = [{"key_id": "key-1", "epoch": each} for each in (2**63, 1)]
+    challenge, vouch = always(ChallengeResponse(nonce=b"n" * 32)), always(VouchResponse(lacking=lacking))
+    answers(monkeypatch, "restoration", Challenge=challenge, Vouch=vouch)
+    await older.running.server.tending._vouch(LIAR)
+    assert (await older.epochs())[0].stale == [LIAR]
+
+
+async def test_a_loop_of_the_server_outlives_any_exception(older, monkeypatch):
+    monkeypatch.setattr(background, "_RESTART_SECONDS", 0)
+    withdrawals, failing = older.running.server.withdrawals, AsyncMock(side_effect=[OverflowError, KeyError, None])
+    monkeypatch.setattr(withdrawals, "relay_once", failing)
+    withdrawals._waking.set()
+    await until(lambda: failing.await_count >= 3)
+
+
+@pytest.mark.parametrize("error", [NO, MY_ADMIN])
+async def test_a_custodian_that_refuses_to_activate_is_stale(scene, monkeypatch, error):
+    refuses(monkeypatch, "activate", error)
+    assert (await scene.run(await scene.plan(Kind.ROTATE)))[-1].step == "done"
+    assert (await scene.epochs())[0].stale == [LIAR]
+
+
+@pytest.mark.parametrize("state", ["retired", "destroyed"])
+async def test_a_late_end_after_a_signers_removal_moves_no_state_back(four, monkeypatch, state):
+    with monkeypatch.context() as patch:
+        patch.setattr(Making, "_finish", AsyncMock(side_effect=NO))
+        await refusal(four.run(await four.plan(Kind.ROTATE)))
+    await probe(four)
+    await four.running.server.tending._learning.learn()
+    await four.run(await four.plan(Kind.ROTATE))
+    if state == "destroyed":
+        await destroy(four, "key-1", 2)
+    await next_roster(four, remove=LIAR, oldest_release=RELEASE)
+    await resume(four)
+    assert [each.state for each in await four.epochs()] == ["active", state, "retired"]
+
+
+async def test_a_withheld_receipt_takes_no_place_and_ends_with_the_removal(four, monkeypatch):
+    monkeypatch.setattr(manager, "_MAX_RUNNING", 1)
+    refuses(monkeypatch, "erase", MY_ADMIN)
+    await refusal(destroy(four, "key-1", 1))
+    asked = asyncio.Event()
+    answers(monkeypatch, "ceremonies", Erase=lambda *_: asked.set() or asyncio.Event().wait())
+    await four.running.server.ceremonies.resume()
+    await asked.wait()
+    await four.generate("other")
+    await next_roster(four, remove=LIAR, oldest_release=RELEASE)
+    await resume(four)
+
+
+async def test_a_slow_repair_holds_up_no_later_round(four, monkeypatch):
+    tending, asked = four.running.server.tending, asyncio.Event()
+    await four.generate("zebra", policy=KeyPolicy(canary=True))
+    await tending.look()
+    answers(monkeypatch, "ceremonies", Activate=lambda *_: asked.set() or asyncio.Event().wait())
+    describes(monkeypatch, keys=[], keys_digest="")
+    await probe(four)
+    rounds = asyncio.create_task(FOREVER(tending))
+    try:
+        await asked.wait()
+        victim = four.committee.nodes["fr-1"]
+        faults_of(victim).inject("ab" * 16, "zebra", "lost", seconds=1)
+        await probe(four)
+        tending.wake()
+        await until(lambda: victim.keystore.epoch("zebra", 1))
+    finally:
+        await end_tasks([rounds])
+
+
+@pytest.mark.parametrize(("step", "who"), [("restore", "fr-1"), ("propose", "fr-1"), ("give", "de-1")])
+async def test_a_repair_is_tried_again_without_the_liars_admin(four, monkeypatch, step, who):
+    repaired = await lose(four, "fr-1")
+    monkeypatch.setattr(driver, "_RETRIES", ())
+    monkeypatch.setattr(rebuild, "_FIRST_PAUSE", 0.5)
+    refuses(monkeypatch, "propose", MY_ADMIN)
+    with monkeypatch.context() as patch:
+        refuses(patch, step, UnavailableError(Reason.UNAVAILABLE, "it restarts"), who)
+        await four.running.server.tending.look()
+        assert not repaired()
+    await until(repaired)
+
+
+async def test_receipts_are_stored_without_padding(scene, monkeypatch):
+    async def padded(real, request):
+        answer = await real(request)
+        answer.receipt = answer.receipt.ljust(2 << 20)
+        return answer
+
+    answers(monkeypatch, "ceremonies", Restore=padded, Erase=padded)
+    await lose(scene, LIAR)
+    await scene.running.server.tending.look()
+    await destroy(scene, "key-1", 1)
+    query = select(func.length(CeremonyReceiptRow.receipt)).where(CeremonyReceiptRow.custodian == LIAR)
+    sizes = await scene.running.server.database.read(lambda session: list(session.scalars(query)))
+    assert len(sizes) == 2
+    assert max(sizes) < 8192
+
+
+async def test_repeated_offers_count_for_the_quota(scene, monkeypatch):
+    cluster_id, changes = scene.committee.roster.cluster_id, scene.running.server.changes
+    offer = sign_bulletin(Bulletin("demo", "junk", 1, 1, 2, {}, cluster_id=cluster_id), [Identity.generate()])
+
+    async def newest(real, request):
+        return NewestResponse(offers=[offer] * 1000) if request.offers else await real(request)
+
+    answers(monkeypatch, "ledger_copies", Newest=newest)
+    monkeypatch.setattr(contents, "_DAILY", 20 * len(offer))
+    monkeypatch.setattr(changes, "append", AsyncMock(wraps=changes.append))
+    await changes.take_offers()
+    assert 0 < changes.append.await_count < 200
+
+
+async def test_endorsements_of_unknown_epochs_are_not_stored(scene, monkeypatch):
+    server = scene.running.server
+    await server.sealing_keys.get("key-1", 1)
+    answers(monkeypatch, "stub", Endorse=always(pb.EndorseResponse(endorsement=b"junk")))
+    with pytest.raises(KeyquorumError):
+        await server.sealing_keys.get("key-1", 9)
+    assert await server.database.read(lambda session: set(session.scalars(select(EndorsementRow.epoch)))) == {1}
