@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Final, Literal
@@ -18,17 +17,12 @@ from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_runtime.joining.differences import differences
 
-__all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView", "is_too_late"]
+__all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView"]
 
 State = Literal["waiting", "postponed", "refused", "signed", "superseded", "complete"]
 REQUEST: Final = "certificate-request"
 MAX_SKIP: Final = 1000
 """An operator signs no bulletin that is more versions than this ahead of the newest complete one."""
-
-
-def is_too_late(change: Bulletin) -> bool:
-    """Whether the last moment at which this change could enter the ledger has passed."""
-    return 0 < change.last_moment < time.time()
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +115,7 @@ class OperatorView:
         digest = newest.digest if newest else ""
         if last.digest == digest:
             return last
-        return last if on_its_way(last.content, digest) and not is_too_late(last.content) else newest
+        return last if on_its_way(last.content, digest) else newest
 
     def members(self) -> dict[str, str]:
         """As :meth:`Register.members`, but from :meth:`base`. An older list would bring back removed members."""

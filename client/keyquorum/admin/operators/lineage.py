@@ -18,7 +18,7 @@ from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["NO_LINEAGE", "Lineage", "find_lineage", "on_its_way", "own_roster"]
+__all__ = ["NO_LINEAGE", "Lineage", "find_lineage", "is_too_late", "on_its_way", "own_roster"]
 
 _ENTERS_WITHIN: Final = 900
 
@@ -53,11 +53,18 @@ class Lineage:
 NO_LINEAGE = Lineage()
 
 
+def is_too_late(change: Bulletin) -> bool:
+    """Whether the last moment at which this change could enter the ledger has passed."""
+    return 0 < change.last_moment < time.time()
+
+
 def on_its_way(change: Bulletin, newest: str) -> bool:
     """Whether a complete change is about to follow the ledger's ``newest``, so that the next one should replace it.
 
     If an older one is still missing, the ledger has refused it, or the coordinator withholds it.
     """
+    if is_too_late(change):
+        return False
     return change.replaces == newest and time.time() < change.issued_at + _ENTERS_WITHIN
 
 

@@ -339,7 +339,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
 
 def _follows(listed: Bulletin, lineage: Lineage) -> bool:
     """Whether a list has the predecessor that the next one would name, and can still enter the ledger."""
-    from keyquorum.admin.inbox.items import is_too_late
+    from keyquorum.admin.operators.lineage import is_too_late
 
     given = lineage.given
     newest = given.digest if given and given.cluster_id else ""
