@@ -19,8 +19,10 @@ from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.report import Needs, absence_outcome, newest_outcome, not_known
 from keyquorum_core.changes.agreement import Confirmation
 from keyquorum_core.changes.topics import ROSTER, Topic
+from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS, Document
+from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
 
 __all__ = ["SLOTS", "as_operator", "newest_changes", "outcomes"]
 
@@ -42,7 +44,8 @@ def newest_changes(profile: Path) -> dict[str, Document] | None:
     async def read(changes: Changes) -> dict[str, Document]:
         reading = await changes.ask(_TOPICS, contents=True)
         stated = [reading.statements.newest(topic) for topic in _TOPICS]
-        found = [Document.peek(reading.content(each)) for each in stated if each.digest]
+        # Anyone who enters a change can pad its envelope beyond the size of a board's document.
+        found = [Document.peek(compact(reading.content(each), MAX_BULLETIN_ENVELOPE)) for each in stated if each.digest]
         return {each.slot: each for each in found}
 
     try:
