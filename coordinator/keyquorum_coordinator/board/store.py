@@ -105,6 +105,7 @@ class Board:
     def withdraw_links(self) -> None:
         """Ends all earlier links, and removes the requests that were not admitted."""
         self.memory.note(secret=secrets.token_bytes(32))
+        self._keep_refusals(self.memory.learn(strangers=True))
         self.memory.learn(keep=self.members())
 
     def check(self, caller: BoardPass) -> None:
@@ -125,7 +126,9 @@ class Board:
             posted = peek_item(item)
             if sum(map(len, self.items.values())) + len(item) > MAX_BOARD:
                 raise _full()
+            refusals = []
             if isinstance(posted, JoinRequest):
+                refusals = self.memory.get(f"refusals {posted.digest}").splitlines()
                 self._require_own_ticket(posted, ticket)
                 self._charge_request(posted, BoardPass(ticket=ticket, invitation=invitation))
             else:
@@ -133,7 +136,7 @@ class Board:
                 posted = self._verified(posted)
                 self._require_quota(posted)
                 item = posted.envelope
-            found = self.learn(item)
+            found = self.learn(item, *refusals)
             documents = (*found.chain, *found.accepted.values(), *found.proposals)
             if posted.digest not in {*found.requests, *(each.digest for each in documents)}:
                 raise StateError(
@@ -175,6 +178,7 @@ class Board:
             self.listed = self._list_in_force(found.accepted.get(MEMBERS), decided)
             before, members = self.members(), read_members(self.listed.body) if self.listed else {}
             if before != members:
+                self._keep_refusals(found)
                 ended = replicas_in(before).items() - replicas_in(members).items()
                 withdraw_replicas(self.config, [name for name, _ in ended])
                 for digest in set(before.values()) - set(members.values()):
@@ -193,6 +197,16 @@ class Board:
     def members(self) -> dict[str, str]:
         """The digest of each request that may have a certificate, by ``"ROLE NAME"``."""
         return dict(json.loads(self.memory.get("members") or "{}"))
+
+    def _keep_refusals(self, register: Register) -> None:
+        """Notes one refusal per operator and request. Its sender could post a removed request again, to lose them."""
+        kept: dict[str, dict[object, bytes]] = {}
+        for each in register.proposals:
+            if each.kind == REFUSAL and each.body["refused"] in register.requests:
+                by_signer = kept.setdefault(f"refusals {each.body['refused']}", {})
+                by_signer.update(dict.fromkeys(each.signers, each.envelope))
+        # The register's envelopes have no line breaks.
+        self.memory.note(**{name: b"\n".join(each.values()) for name, each in kept.items()})
 
     def _require_own_ticket(self, posted: JoinRequest, ticket: bytes) -> None:
         """Only its holder may use a ticket again. A copy of the hash would keep the holder from its certificate."""

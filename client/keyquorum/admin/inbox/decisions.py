@@ -170,6 +170,8 @@ class Inbox:
                 Bulletin(self.request.cluster, REFUSAL, 1, now, now + 365 * _DAY, body), [self._key()]
             )
             self._decide(digest, b"refused")
+            if item.kind == REQUEST:  # the register keeps neither a stranger's request nor its refusal
+                self._member.memory.note(**{f"refusal {digest}": signed})
             try:
                 self._send(signed)
             except StateError:
@@ -246,6 +248,7 @@ class Inbox:
             for item in (*(each.envelope for each in documents), *(each.encode() for each in known.admitted())):
                 if item not in member.shown:
                     self._restore(item)
+            self._restore_refusals(known)
             if not self.profile.exists():
                 known = update_profile(member, self.profile)
             view = OperatorView(known, self.request, self._decided, self._ask_custodians(known))
@@ -255,6 +258,13 @@ class Inbox:
 
     tray = view
     """The name of :meth:`view` in release 0.2."""
+
+    def _restore_refusals(self, known: Register) -> None:
+        """A refused request can return to a board that has lost its refusal."""
+        for digest in known.requests.keys() - known.members().values():
+            refusal = self._member.memory.get(f"refusal {digest}")
+            if refusal and self.request.name not in known.refusals(digest):
+                self._restore(refusal)
 
     def _restore(self, item: bytes) -> None:
         try:
