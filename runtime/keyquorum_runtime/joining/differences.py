@@ -13,6 +13,7 @@ import re
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -29,8 +30,16 @@ from keyquorum_runtime.timestamps import LAST_SECOND, moment, utc
 from keyquorum_runtime.tls.certificates import dates_of, name_of
 from keyquorum_runtime.tls.pairs import is_one_of
 
-__all__ = ["certificate_facts", "changes", "differences", "names_keys_of"]
+__all__ = ["NOT_SHOWABLE", "certificate_facts", "changes", "differences", "is_showable", "names_keys_of"]
 
+NOT_SHOWABLE: Final = "! NOT SHOWABLE: its text would be far larger than the document itself. Refuse it."
+"""The only line for a document above the budget."""
+# The budgets grow with the input. With fixed ones, each of many small proposals could cost as much as the largest.
+_FREE_CHARACTERS: Final = 64 << 10
+_CHARACTERS_PER_BYTE: Final = 8
+_FREE_STEPS: Final = 50_000
+_STEPS_PER_LINE: Final = 64
+_MAX_STEPS: Final = 5_000_000
 _DURATION: Final = re.compile(r"(?:^|[/_])(?:seconds|age)$")
 _DATE: Final = re.compile(r"(?:^|[/_])(?:at|until)$")
 _UNITS: Final = (("day", 86400), ("hour", 3600), ("minute", 60), ("second", 1))
@@ -49,8 +58,46 @@ class _Fact(NamedTuple):
         return self.text
 
 
+class _BoundedMatcher(difflib.SequenceMatcher[str]):
+    """Finds equal lines until its steps are used up. The other lines count as removed and added, so none is hidden.
+
+    Chosen lines would make difflib's time cubic."""
+
+    def __init__(self, old: list[str], new: list[str]) -> None:
+        super().__init__(None, old, new)
+        self._steps = min(_FREE_STEPS + _STEPS_PER_LINE * (len(old) + len(new)), _MAX_STEPS)
+        # A search visits each old line, and each place that difflib has indexed for it.
+        places = vars(self)["b2j"]
+        self._steps_before = [0, *accumulate(1 + len(places.get(each, ())) for each in old)]
+
+    def find_longest_match(
+        self, alo: int = 0, ahi: int | None = None, blo: int = 0, bhi: int | None = None
+    ) -> difflib.Match:
+        steps = self._steps_before[-1 if ahi is None else ahi] - self._steps_before[alo]
+        if steps > self._steps:
+            return difflib.Match(alo, blo, 0)
+        self._steps -= steps
+        return super().find_longest_match(alo, ahi, blo, bhi)
+
+
+def is_showable(document: Document) -> bool:
+    """Whether the text of a document is within the budget. Each value repeats its path, which can be very long."""
+    size = len(json.dumps(document.body, separators=(",", ":"), ensure_ascii=False).encode())
+    left = _FREE_CHARACTERS + _CHARACTERS_PER_BYTE * size
+    for path, fact in _flat("", document.body):
+        left -= len(ascii(path)) + len(ascii(fact.text))
+        if left < 0:
+            return False
+    return True
+
+
 def differences(before: Document | None, after: Document, register: Register | None = None) -> tuple[str, ...]:
     """The changes from ``before`` to ``after``. For new keys in a roster, also the words of their request."""
+    if not is_showable(after):
+        return (NOT_SHOWABLE,)
+    # Operators must be able to replace such a document.
+    if before and not is_showable(before):
+        return (_not_compared(before), *differences(None, after, register))
     lines = _compared(_facts(before) if before else {}, _facts(after))
     if before:
         lines += _other_changes(before, after)
@@ -84,6 +131,10 @@ def names_keys_of(roster: Roster, request: JoinRequest) -> bool:
         log_key = roster.log_key.encode() if roster.log_key else ""
         return is_one_of(request.parts["certificate"], roster.coordinator_tls) and request.text("log_key") == log_key
     return request.role == "operator" and request.person in roster.operator_identities().items()
+
+
+def _not_compared(before: Document) -> str:
+    return f"  What it lacks of {before.title} is NOT shown, because that version is not showable."
 
 
 def _other_changes(before: Document, after: Document) -> list[str]:
@@ -130,11 +181,23 @@ def _compared(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]
             continue
         first, second = (str(side[name]).split("\n") if name in side else [] for side in (old, new))
         if max(len(first), len(second)) > 1:
-            found = list(difflib.unified_diff(first, second, n=8, lineterm=""))[2:]
-            lines += [f"  {name}:" if each[0] == "@" else f"{each[0]}   {each[1:]}" for each in found]
+            lines += _changed_lines(name, first, second)
         else:
             lines += [f"{sign} {name}: {each}" for sign, side in (("-", first), ("+", second)) for each in side]
     return [each if each.isprintable() else ascii(each)[1:-1] for each in lines]
+
+
+def _changed_lines(name: str, old: list[str], new: list[str]) -> Iterator[str]:
+    for group in _BoundedMatcher(old, new).get_grouped_opcodes(8):
+        yield f"  {name}:"
+        if len(name) > 200:  # the budget counts a path only once
+            name = f"{name[:200]}…"
+        for tag, old_start, old_end, new_start, new_end in group:
+            if tag == "equal":
+                yield from (f"    {each}" for each in old[old_start:old_end])
+            else:
+                yield from (f"-   {each}" for each in old[old_start:old_end])
+                yield from (f"+   {each}" for each in new[new_start:new_end])
 
 
 def _facts(document: Document) -> dict[str, object]:
@@ -183,9 +246,10 @@ def _shown(path: str, value: object) -> str:
     if isinstance(value, list):
         return "[" + ", ".join(_shown(path, each) for each in value) + "]"
     if type(value) is int and value > 0:
-        if _DATE.search(path):
+        ending = path[-16:]  # a long path would be searched again for each number of a list
+        if _DATE.search(ending):
             return moment(value) if value <= LAST_SECOND else f"{moment(value)} ({value})"
-        if _DURATION.search(path):
+        if _DURATION.search(ending):
             return _duration(value)
     return json.dumps(value)
 

@@ -36,6 +36,7 @@ from keyquorum_core.joining.sponsor import sponsor_words
 from keyquorum_core.joining.words import parse_words
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
 from keyquorum_core.revocations import Revocations, check_dates
+from keyquorum_runtime.joining.differences import is_showable
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.timestamps import utc
@@ -128,7 +129,7 @@ class Inbox:
             return self._held[1]
 
     def _judged(self, view: OperatorView, item: Item) -> Item:
-        if item.kind == REQUEST or not item.missing or item.state == "superseded":
+        if item.kind == REQUEST or not item.missing or item.state == "superseded" or not item.showable:
             return item
         return replace(item, consequences=self.consequences([view.documents[item.digest]], view))
 
@@ -297,6 +298,12 @@ class Inbox:
 
     def _check(self, view: OperatorView, document: Document) -> None:
         view.register.require_room(document)
+        if not is_showable(document):
+            raise RefusedError(
+                Reason.TOO_LARGE,
+                f"{document.title} is not showable, so you cannot check what you would sign",
+                next_step="Refuse it, and tell the other operators who has signed it.",
+            )
         if document.issued_at > time.time() + MAX_AHEAD:
             raise RefusedError(
                 Reason.NOT_YET_VALID,

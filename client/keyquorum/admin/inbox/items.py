@@ -15,7 +15,7 @@ from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_runtime.joining.differences import differences
+from keyquorum_runtime.joining.differences import NOT_SHOWABLE, differences
 
 __all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView"]
 
@@ -47,6 +47,11 @@ class Item:
     """What it would do to the keys, data, grants, services and jobs that exist, if it still needs signatures."""
 
     @property
+    def showable(self) -> bool:
+        """False if its text would be too large. An operator can then refuse it, but not sign it."""
+        return NOT_SHOWABLE not in self.changes
+
+    @property
     def effects(self) -> tuple[str, ...]:
         """:attr:`consequences` as lines for people. A line that begins with ``!`` says that something breaks."""
         return tuple(in_lines(self.consequences))
@@ -75,6 +80,7 @@ class OperatorView:
         self._identity = own.person[1]
         self._decided = decided
         self._proposals: dict[str, list[Document]] = {}
+        self._lines: dict[str, str] = {}
         hidden = (each for each in (in_ledger or {}).values() if self.base(each.slot) is each)
         found = (*register.chain[-1:], *hidden, *register.accepted.values(), *register.proposals)
         # They are signed in this order. So a member that sees its admission finds the other documents in force.
@@ -313,7 +319,8 @@ class OperatorView:
             state = "superseded"
         elif state != "refused" and (self._identity in document.signers or not may_sign):
             state = "signed"
-        changes = self.changes(document)
+        # Many small proposals could each remove all lines of a large document. They share these lines.
+        changes = tuple(self._lines.setdefault(each, each) for each in self.changes(document))
         names = tuple(dict.fromkeys(name for each in rosters for name in document.signed_by(each)))
         refusals = self._refusals(document.digest)
         owners = tuple(self.new_owners(document))
