@@ -30,7 +30,7 @@ from keyquorum_runtime.timestamps import LAST_SECOND, moment, utc
 from keyquorum_runtime.tls.certificates import dates_of, name_of
 from keyquorum_runtime.tls.pairs import is_one_of
 
-__all__ = ["NOT_SHOWABLE", "certificate_facts", "changes", "differences", "is_showable", "names_keys_of"]
+__all__ = ["NOT_SHOWABLE", "certificate_facts", "changes", "differences", "is_showable", "names_keys_of", "removals"]
 
 NOT_SHOWABLE: Final = "! NOT SHOWABLE: its text would be far larger than the document itself. Refuse it."
 """The only line for a document above the budget."""
@@ -114,6 +114,22 @@ def differences(before: Document | None, after: Document, register: Register | N
     if isinstance(after.content, CeremonyPlan) and after.content.kind == "destroy":
         lines.append("  Data under this epoch can NEVER be decrypted again.")
     return tuple(lines)
+
+
+def removals(before: Document, after: Document) -> list[str]:
+    """The values of ``before`` that ``after`` lacks or changes, under a heading. For a document shown in full."""
+    if not is_showable(after):
+        return []
+    if not is_showable(before):
+        return [_not_compared(before)]
+    old, new = _facts(before), _facts(after)
+    del old["valid"]  # each version has its own dates
+    lines = []
+    for name, was in old.items():
+        found = _compared({name: was}, {name: new[name]} if name in new else {})
+        if any(each.startswith("-") for each in found):
+            lines += [each for each in found if not each.startswith("+")]
+    return [f"  Compared with {before.title}, it lacks:", *lines] if lines else []
 
 
 def changes(before: Roster | None, after: Roster) -> list[str]:

@@ -15,7 +15,7 @@ from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_runtime.joining.differences import NOT_SHOWABLE, differences
+from keyquorum_runtime.joining.differences import NOT_SHOWABLE, differences, removals
 
 __all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView"]
 
@@ -242,7 +242,7 @@ class OperatorView:
         register, last = self.register, self.base(document.slot)
         # A bulletin that new operators must sign again is shown completely.
         if last and last.digest == document.digest:
-            return differences(None, document, register)
+            return self._in_full(document)
         if not document.cluster_id:
             return differences(last, document, register)
         # Only the named predecessor is safe to compare with: against any other one, a rollback could look like nothing.
@@ -251,10 +251,29 @@ class OperatorView:
         if self.is_stale(document):
             notes.append("  It does NOT replace the version in force. It is void, unless its predecessor enters first.")
         if document.replaces and before is None:
-            notes.append("  You have not seen the version that it replaces. So it is shown in full, without removals.")
+            notes.append("  You have not seen the version that it replaces. So it is shown in full, and may remove more.")
         elif last and not document.replaces:
-            notes.append("  It names no predecessor. So it is shown in full, without removals.")
+            notes.append("  It names no predecessor. So it is shown in full.")
+        if before is None:
+            return (*notes, *self._in_full(document))
         return (*notes, *differences(before, document, register))
+
+    def _in_full(self, document: Document) -> tuple[str, ...]:
+        """All values of a document, and what it lacks of the ledger's version, the base, and its predecessor."""
+        lines, slot = list(differences(None, document, self.register)), document.slot
+        earlier = [(self.in_ledger or {}).get(slot), self.base(slot)]
+        named = self.documents.get(document.replaces)
+        if named and named.slot == slot:
+            # One operator could name its own huge proposal in hundreds of small ones.
+            foreign = named in self.register.proposals and self._identity not in named.signers
+            if foreign and len(named.envelope) > 4 * len(document.envelope):
+                lines.append(f"  It lacks most of the proposal that it replaces: {named.title}.")
+            else:
+                earlier.append(named)
+        for digest, before in {each.digest: each for each in earlier if each}.items():
+            if digest != document.digest:
+                lines += removals(before, document)
+        return tuple(lines)
 
     def pending(self, slot: str) -> Document | None:
         """The newest proposal for a slot that neither this operator nor all of its signers have refused."""
