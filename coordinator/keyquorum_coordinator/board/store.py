@@ -142,7 +142,7 @@ class Board:
                 raise StateError(
                     Reason.STATE,
                     "the coordinator does not take this document: it is outdated, or not from an operator it knows",
-                    next_step="Look at `keyquorum sign --all`."
+                    next_step="Look at `keyquorum sign --all`. `keyquorum cluster apply` makes a newer version."
                     if found.roster
                     else "Its admin must run `keyquorum-coordinator trust` with the first operator's words.",
                 )

@@ -49,6 +49,10 @@ __all__ = ["Inbox", "remember_roster"]
 _DAY: Final = 86400
 _ASK_AGAIN_SECONDS: Final = 5
 _COLLECT_AGAIN_SECONDS: Final = 30
+_MAKE_SUCCESSOR: Final = (
+    "Make a successor of the version in force with `keyquorum cluster apply`, or with `keyquorum revoke` for a new"
+    " revocation."
+)
 
 
 class Inbox:
@@ -310,11 +314,17 @@ class Inbox:
                 f"{document.title} begins only at {utc(document.issued_at)} UTC",
                 next_step="Check your clock. If it is right, refuse the document.",
             )
+        if view.needs_successor(document):
+            raise StateError(
+                Reason.STATE,
+                f"the board takes no signature for {document.title}, because it has a later one that the ledger lacks",
+                next_step=_MAKE_SUCCESSOR,
+            )
         if view.is_stale(document):
             raise RefusedError(
                 Reason.ROLLBACK,
                 f"{document.title} does not replace the version in force, so the ledger would refuse it",
-                next_step="Refuse it. Its author can make it again from the version in force.",
+                next_step=f"Refuse it. {_MAKE_SUCCESSOR}",
             )
         if document.kind == ROSTER:
             _require_open_version(view.register, document)
@@ -329,7 +339,7 @@ class Inbox:
                     Reason.ROLLBACK,
                     f"{document.title} has no higher version than the one that it replaces",
                     expected=f"version {last.version + 1}",
-                    next_step="Refuse it. Its author can make it again from the version in force.",
+                    next_step=f"Refuse it. {_MAKE_SUCCESSOR}",
                 )
             # It would be complete, but void. The version in force can still need the signatures of new operators.
             if is_too_late(document.content) and not (last and last.digest == document.digest):

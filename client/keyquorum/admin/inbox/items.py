@@ -121,7 +121,19 @@ class OperatorView:
         digest = newest.digest if newest else ""
         if last.digest == digest:
             return last
+        # The ledger does not take a change that has lost its threshold on the way.
+        if last.missing(*self.register.deciding(last)):
+            return newest
         return last if on_its_way(last.content, digest) else newest
+
+    def needs_successor(self, document: Document) -> bool:
+        """Whether this is the ledger's version and lacks signatures, but the board has gone past it and takes none."""
+        base, last = self.base(document.slot), self.register.last(document.slot)
+        if base is None or last is None or base.digest != document.digest:
+            return False
+        if last.digest == base.digest or last.version < base.version:
+            return False
+        return bool(base.missing(*self.register.deciding(base)))
 
     def members(self) -> dict[str, str]:
         """As :meth:`Register.members`, but from :meth:`base`. An older list would bring back removed members."""
@@ -240,6 +252,9 @@ class OperatorView:
     def changes(self, document: Document) -> tuple[str, ...]:
         """What a signature on this document would change."""
         register, last = self.register, self.base(document.slot)
+        if self.needs_successor(document):
+            note = "  The board takes no more signatures for it. `keyquorum cluster apply` makes its successor."
+            return (note, *self._in_full(document))
         # A bulletin that new operators must sign again is shown completely.
         if last and last.digest == document.digest:
             return self._in_full(document)

@@ -17,6 +17,7 @@ from keyquorum.admin.inbox.old_words import EARLY, without_replaced
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.admin.operators.policies import SETS, load_source
 from keyquorum.admin.operators.releases import oldest_release_after
+from keyquorum.admin.operators.revocations import body_after_void
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.attestation.inventory import INVENTORY
@@ -27,9 +28,10 @@ from keyquorum_core.joining.pools import is_pool, replicas_in
 from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.ledger.log_keys import LogKeys
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Operator, Roster, sign_roster
 from keyquorum_core.policy.bundle import PolicyBundle
+from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.differences import names_keys_of
 
@@ -81,11 +83,21 @@ def plan(
 
 
 def _earlier_bodies(view: OperatorView, declared: set[str]) -> Iterator[tuple[str, Mapping[str, object]]]:
-    """The bulletins from before the cluster had an id that the file does not describe, such as the revocations."""
-    for slot in view.register.accepted:
+    """The bulletins that need a new version although the file does not describe them, such as the revocations.
+
+    They are from before the cluster had an id, or lack signatures that the board no longer takes."""
+    for slot, last in view.register.accepted.items():
         base = view.base(slot)
-        if base and not base.cluster_id and base.kind not in declared:
+        if base is None or base.kind in declared:
+            continue
+        if not base.cluster_id:
             yield base.kind, base.body
+        elif view.needs_successor(base):
+            body = base.body
+            if base.kind == REVOCATIONS.name:
+                with suppress(MalformedError):  # no coordinator holds a malformed list
+                    body = body_after_void(peek_bulletin(base.envelope), peek_bulletin(last.envelope))
+            yield base.kind, body
 
 
 def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool = False) -> list[Document]:
@@ -94,6 +106,8 @@ def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool
         last = view.base(draft.slot)
         # A version that is still on its way to the ledger can have a withheld successor too.
         matching = last if last and not (again and draft.cluster_id) and _serves_as(last, draft, now) else None
+        if matching and view.needs_successor(matching):
+            matching = None
         if matching and (view.item(matching).missing or view.awaits_ledger(matching)):
             needed.append(matching)
         # The coordinator could enter a version that it has withheld. Only another change of this slot excludes that.

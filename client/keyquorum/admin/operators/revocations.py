@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage, on_its_way
@@ -21,7 +22,7 @@ from keyquorum_core.changes.agreement import Confirmation, Statements
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, peek_bulletin, sign_bulletin, verify_bulletin
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
@@ -32,6 +33,7 @@ from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 __all__ = [
     "CustodianHas",
     "HeldRevocations",
+    "body_after_void",
     "document_in",
     "fetch",
     "hand_over",
@@ -42,6 +44,7 @@ __all__ = [
 
 _LOG = logging.getLogger("keyquorum")
 _TOPIC = Topic(REVOCATIONS.name)
+_SIGN_AGAIN = "run `keyquorum cluster apply`, and have the operators run `keyquorum sign`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +84,8 @@ class HeldRevocations:
     lineage: Lineage = NO_LINEAGE
     """The cluster's id, and the change that the next one must replace."""
     _in_ledger: Revocations | None = None
+    lapsed: Bulletin | None = None
+    """The coordinator's list, if it has only an earlier roster's threshold, and is not the ledger's. NOT TRUSTED."""
 
     @property
     def in_ledger(self) -> Revocations:
@@ -169,16 +174,35 @@ def successor(
         undone = (revoked if lift else lifted).pop(each.name, None)
         earliest = 0 if undone is None else min(undone.at + (not lift), MAX_INTEGER)
         (lifted if lift else revoked)[each.name] = replace(each, at=max(each.at, earliest))
-    body: dict[str, object] = {
-        "revoked": [each.as_json() for _, each in sorted(revoked.items())],
-        "lifted": [each.as_json() for _, each in sorted(lifted.items())],
-    }
+    body = _body(revoked, lifted)
     version = previous.version + 1 if previous is not None else 1
     bulletin = Bulletin.parse(
         lineage.place(Bulletin(cluster, REVOCATIONS.name, version, now, expires_at, body)).payload()
     )
     check_follows(before, Revocations.read(bulletin))
     return bulletin, sign_bulletin(bulletin, signers)
+
+
+def body_after_void(in_force: Bulletin, void: Bulletin) -> dict[str, object]:
+    """The entries in force, and the revocations of a complete list that the ledger lacks, but not its lifts.
+
+    A coordinator that holds that list refuses a successor that leaves them out. To lift them would also end them where
+    an admin has installed them, so only ``keyquorum revoke`` offers that. Raises :class:`MalformedError`.
+    """
+    revoked = {**Revocations.read(void).revoked, **Revocations.read(in_force).revoked}
+    lifted: dict[tuple[str, str], Revocation] = {}
+    _keep_lifts(in_force, revoked, lifted)
+    # No one would cosign a list that keeps a date in the future.
+    latest = max(in_force.issued_at, void.issued_at)
+    revoked |= {name: replace(each, at=latest) for name, each in revoked.items() if each.at > latest + MAX_AHEAD}
+    return _body(revoked, lifted)
+
+
+def _body(revoked: dict[tuple[str, str], Revocation], lifted: dict[tuple[str, str], Revocation]) -> dict[str, object]:
+    return {
+        "revoked": [each.as_json() for _, each in sorted(revoked.items())],
+        "lifted": [each.as_json() for _, each in sorted(lifted.items())],
+    }
 
 
 def _keep_lifts(
@@ -201,7 +225,15 @@ def _keep_lifts(
 async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
     """Fetch the newest document of the coordinator and the ledger. Raises the errors of :func:`open_revocations`."""
     found = await connection.unary(connection.revocations.Get, pb.GetRevocationsRequest())
-    held, cluster_id = reported(found, await document_in(found, profile)), profile.roster.cluster_id
+    try:
+        held, cluster_id = reported(found, await document_in(found, profile)), profile.roster.cluster_id
+    except RefusedError as error:
+        lapsed = await asyncio.to_thread(_of_earlier_operators, to_verify(found).document, profile)
+        if lapsed is None:
+            if error.reason in (Reason.SIGNATURE, Reason.SIGNATURE_MISSING):
+                error.next_step = f"If an operator has left, {_SIGN_AGAIN}."
+            raise
+        return await _from_ledger(Changes(connection, profile), lapsed)
     if not cluster_id:
         return held
     changes, document = Changes(connection, profile), held.document
@@ -227,6 +259,31 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
         _warn_of_other_entries(held)
         if on_its_way(document, stated.digest):
             held = replace(held, lineage=Lineage(cluster_id, document))
+    return _stated(held, reading.statements)
+
+
+def _of_earlier_operators(envelope: bytes, profile: Profile) -> Bulletin | None:
+    """The list, if it is a change of this cluster that has the threshold of an earlier roster."""
+    for roster in profile.earlier.values():
+        operators, threshold = roster.operator_identities(), roster.operator_threshold
+        with suppress(RefusedError):
+            found = verify_bulletin(envelope, REVOCATIONS.name, operators, threshold, cluster=profile.cluster)
+            if found.cluster_id and found.cluster_id == profile.roster.cluster_id:
+                return found
+    return None
+
+
+async def _from_ledger(changes: Changes, lapsed: Bulletin) -> HeldRevocations:
+    """The ledger's list in place of the coordinator's, which former operators could invent. Raises ``NO_QUORUM``."""
+    _LOG.warning("warning: the coordinator's list lacks signatures of the present operators: %s", _SIGN_AGAIN)
+    reading = await changes.ask([_TOPIC], contents=True)
+    stated, newest = reading.statements.newest(_TOPIC), None
+    if stated.digest:
+        newest = await asyncio.to_thread(peek_bulletin, reading.content(stated))
+        reading = await changes.ask([_TOPIC], [newest.digest])
+    held = HeldRevocations(newest, (), lineage=Lineage(lapsed.cluster_id, newest))
+    if lapsed.digest != stated.digest:
+        held = replace(held, lapsed=lapsed)
     return _stated(held, reading.statements)
 
 

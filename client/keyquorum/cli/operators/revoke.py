@@ -252,7 +252,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     subject, *also = _subjects(wish, found, present.document if present else previous, profile, passphrase_file)
     wish = replace(wish, subject=subject)
     if present is not None:
-        previous, lineage = present.document, present.lineage
+        previous, lineage = _newest_held(present), present.lineage
         # A proposal that still waits is part of the next one, which would otherwise drop its entries.
         latest = inbox.latest("revocations") if inbox else None
         if latest and (previous is None or latest.version > previous.version):
@@ -335,6 +335,24 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         details = {**held.confirmation.missing, "outcome": str(held.confirmation.outcome)}
         raise StateError(Reason.EXISTS, message, actual=wish.subject[:200], next_step=step, details=details)
     _show_sent(before, held, as_json)
+
+
+def _newest_held(present: HeldRevocations) -> Bulletin | None:
+    """The list that the coordinator requires the next one to follow."""
+    from keyquorum.admin.inbox.items import MAX_SKIP
+
+    lapsed, version = present.lapsed, present.document.version if present.document else 0
+    if lapsed is None or lapsed.version < version:
+        return present.document
+    # Former operators could use up all versions.
+    if lapsed.version > version + MAX_SKIP:
+        raise RefusedError(
+            Reason.BULLETIN,
+            f"the coordinator's {lapsed.name} is from earlier operators, and skips too many versions",
+            next_step="Run `keyquorum cluster apply` first. It makes a successor of the ledger's list.",
+        )
+    # They could also choose its predecessor and its signers' names. So it always counts as void, and is reviewed.
+    return replace(lapsed, replaces=lapsed.digest, signers=())
 
 
 def _follows(listed: Bulletin, lineage: Lineage) -> bool:
