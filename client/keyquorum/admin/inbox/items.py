@@ -266,7 +266,7 @@ class OperatorView:
         if self.is_stale(document):
             notes.append("  It does NOT replace the version in force. It is void, unless its predecessor enters first.")
         if document.replaces and before is None:
-            notes.append("  You have not seen the version that it replaces. So it is shown in full, and may remove more.")
+            notes.append("  You have not seen the version that it replaces. So it is shown in full.")
         elif last and not document.replaces:
             notes.append("  It names no predecessor. So it is shown in full.")
         if before is None:
