@@ -1,0 +1,146 @@
+"""The board's newest version is void, and the one in force loses its threshold when per is removed."""
+
+import asyncio
+import time
+from contextlib import nullcontext
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from keyquorum.admin.inbox.custodians import SLOTS
+from keyquorum.admin.operators import revocations
+from keyquorum.cluster.profile import load_profile
+from keyquorum_core.errors import Reason
+from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS, Document
+from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.revocations import Revocations, check_follows
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.adversarial.ledger import test_hidden_changes as hidden
+from tests.adversarial.ledger.test_hidden_changes import key_of
+from tests.adversarial.operators.test_one_hostile_operator import SAME, next_members, remove_per
+from tests.adversarial.operators.test_unseen_and_void_documents import ALICE, JOB, post, two_lists
+from tests.support.ceremonies import refused
+
+founded, scene = hidden.founded, hidden.scene
+
+
+def stated(scene, monkeypatch):
+    """Enters the signed changes. Inboxes then get the newest ones as ch-1 has judged them."""
+    scene.deliver("ch-1")
+    with scene.custodian("ch-1") as node:
+        newest = {slot: node.changes.newest(topic) for slot, topic in SLOTS.items()}
+        found = {slot: Document.peek(each.content) for slot, each in newest.items() if each}
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: found)
+    return found
+
+
+def revoke(scene, monkeypatch, held, answers=(), signers=("olga", "per")):
+    """quinn runs the real command and ``fetch``. The coordinator has ``held``."""
+    newest = stated(scene, monkeypatch)["revocations"]
+    reading = Mock(content=lambda _: newest.envelope, statements=Mock(newest=lambda _: newest))
+    monkeypatch.setattr(revocations, "Changes", lambda *_: Mock(ask=AsyncMock(return_value=reading)))
+    monkeypatch.setattr(revocations, "_stated", lambda held, *_: held)
+    answer = pb.RevocationsState(document=sign_bulletin(held, [key_of(scene, each) for each in signers]))
+    connection = Mock(unary=AsyncMock(return_value=answer))
+    scene.inbox("quinn").view()
+    profile = load_profile(scene.root / "quinn/profile.toml")
+    client = Mock(revocations=lambda: asyncio.run(revocations.fetch(connection, profile)))
+    monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
+    if answers:
+        monkeypatch.setattr("keyquorum.cli.operators.revoke.sys", Mock())  # a terminal
+        monkeypatch.setattr("typer.confirm", Mock(side_effect=answers))
+    return scene.client("quinn", "revoke", "job", JOB, "--reason", "routine", "--unknown")
+
+
+def strand(scene, monkeypatch, in_force, void):
+    for each in (in_force, void):
+        post(scene, each, "olga", "per")
+        stated(scene, monkeypatch)
+    roster = scene.plan(operators=scene.words("olga", "quinn"), **SAME)[0]
+    scene.inbox("quinn").sign(scene.inbox("olga").propose(roster).digest)
+    stated(scene, monkeypatch)
+    for reason, each in ((Reason.STATE, in_force), (Reason.ROLLBACK, void)):
+        assert "keyquorum cluster apply" in refused(reason, scene.inbox("quinn").sign, each.digest).next_step
+
+
+def stranded_lists(scene, monkeypatch):
+    """Returns the void list, which revokes alice. The one in force is empty."""
+    real, second = two_lists(scene)
+    void = replace(second, version=3)
+    strand(scene, monkeypatch, replace(second, body=real.body), void)
+    return void
+
+
+def apply(scene, monkeypatch):
+    digests = [each.digest for each in remove_per(scene)]
+    assert [each.digest for each in remove_per(scene)] == digests
+    for each in digests:
+        scene.inbox("quinn").sign(each)
+    found = stated(scene, monkeypatch)
+    assert not remove_per(scene)
+    return found
+
+
+def list_in_use(scene, void):
+    scene.deliver("ch-1")
+    with scene.custodian("ch-1") as node:
+        found = node.withdrawn.current()
+    check_follows(Revocations.read(void), found)  # as the coordinator does
+    assert found.version == void.version + 1
+    return found
+
+
+@pytest.mark.parametrize("slot", [CUSTODIANS_POLICY, COORDINATORS_POLICY, MEMBERS, "issuers"])
+def test_apply_follows_the_ledgers_version(scene, monkeypatch, slot):
+    second = next_members(scene, kind="issuers", body={}, replaces="")  # the file does not describe it
+    if last := scene.board.register.last(slot):
+        second = replace(last.content, version=2, replaces=last.digest)
+    strand(scene, monkeypatch, second, replace(second, version=3))
+    made = apply(scene, monkeypatch)[slot]
+    assert (made.version, made.replaces) == (4, second.digest)
+
+
+def test_apply_shows_and_keeps_the_revocations_of_a_void_list(scene, monkeypatch):
+    void = stranded_lists(scene, monkeypatch)
+    assert f"+ owner {ALICE}: REVOKED" in scene.client("olga", "cluster", "plan", scene.root / "cluster.yaml")
+    apply(scene, monkeypatch)
+    assert list_in_use(scene, void).find("owner", ALICE)
+
+
+def test_apply_takes_no_lift_from_a_void_list(scene):
+    _, second = two_lists(scene)
+    void = replace(second, version=3, body={"revoked": [], "lifted": second.body["revoked"]})
+    assert revocations.body_after_void(second, void) == second.body
+
+
+@pytest.mark.parametrize("answers", [(True,), (False, True)], ids=["keep", "cancel"])
+def test_revoke_follows_the_ledgers_version(scene, monkeypatch, answers):
+    void = stranded_lists(scene, monkeypatch)
+    assert "NOT IN FORCE YET" in revoke(scene, monkeypatch, void, answers)
+    (made,) = scene.board.register.proposals
+    scene.inbox("olga").sign(made.digest)
+    found = list_in_use(scene, void)
+    assert found.find("job", JOB)
+    assert bool(found.find("owner", ALICE)) == answers[0]
+
+
+def test_revoke_does_not_trust_a_list_of_earlier_operators(scene, monkeypatch):
+    void = stranded_lists(scene, monkeypatch)
+    in_line = replace(void, replaces=stated(scene, monkeypatch)["revocations"].digest)
+    assert "nothing was signed" in revoke(scene, monkeypatch, in_line, signers=("quinn", "per"))
+    assert "skips too many" in revoke(scene, monkeypatch, replace(void, version=2**53 - 2))
+    said = revoke(scene, monkeypatch, void, signers=("olga",))
+    assert "SIGNATURE_MISSING" in said
+    assert "keyquorum cluster apply" in said
+    assert not scene.board.register.proposals
+
+
+def test_revoke_does_not_follow_a_list_that_is_too_late(scene, monkeypatch):
+    real, second = two_lists(scene)
+    late = post(scene, replace(second, last_moment=int(time.time()) - 5), "olga", "per")
+    revoke(scene, monkeypatch, late, (True,))
+    (made,) = scene.board.register.proposals
+    assert made.replaces == real.digest
+    scene.inbox("olga").sign(made.digest)
+    assert list_in_use(scene, late).find("job", JOB)
