@@ -96,7 +96,7 @@ class Destroying(Driver):
         response: pb.EraseResponse = await link.ceremonies.Erase(request, timeout=attempt)
         payload = self.signed(response.receipt, DESTRUCTION_RECEIPT_TYPE, link.id, "receipt")
         check_receipts(self.plan, [link.id], {link.id: DestructionReceipt.parse(payload)})
-        # Receipts are kept for good, and a liar can pad its envelope. This writes it anew.
+        # Receipts are kept for good, and a liar can pad its envelope. This removes the padding.
         receipt = merge([response.receipt], "receipt", MAX_CERTIFICATE)
         return pb.EraseResponse(receipt=receipt, backups=response.backups, unlisted_backups=response.unlisted_backups)
 

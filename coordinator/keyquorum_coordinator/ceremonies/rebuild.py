@@ -216,7 +216,7 @@ class Rebuilding(Driver):
             payload = self.signed(envelope, REBUILD_RECEIPT_TYPE, plan.target, "receipt")
             receipt = RebuildReceipt.parse(payload)
             check_rebuilt(plan, receipt)
-            # Receipts are kept for good, and a liar can pad its envelope. This writes it anew.
+            # Receipts are kept for good, and a liar can pad its envelope. This removes the padding.
             envelope = merge([envelope], "receipt", MAX_CERTIFICATE)
         wrong = ", ".join(f"{name} ({count} seeds)" for name, count in sorted(receipt.wrong.items()))
 
