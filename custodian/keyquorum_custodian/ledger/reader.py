@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
+from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.rules import MAX_CONTENT
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.leaves.types import Change, Continuation, Run
@@ -30,6 +31,7 @@ __all__ = ["Reader"]
 
 _RUN: Final = f'"type":"{Run.TYPE}"'.encode()
 _CHANGE: Final = f'"type":"{Change.TYPE}"'.encode()
+_CERTIFICATE: Final = f'"kind":"{KEY}"'.encode()
 _RECENT: Final = 64
 _RECENT_BYTES: Final = 1 << 17
 
@@ -198,9 +200,11 @@ class Reader:
         # Every new log must repeat a decided content. A larger one might not fit into an honest coordinator's message.
         given = {hashlib.sha256(each).hexdigest(): each for each in contents if len(each) <= MAX_CONTENT}
         history, first = self.changes.history, self.read
+        # Lost leaves are read again. But a new log could leave out a restriction that was stated as in force.
+        # A certificate is in force only with its decision, so a rotation need not wait for the disk here.
+        may_restrict = bool(given) and any(_CHANGE in each and _CERTIFICATE not in each for each in leaves)
         try:
-            # Lost leaves are read again. But a new log could leave out a change that was stated as in force.
-            with self._keystore.transaction(durable=bool(given)):
+            with self._keystore.transaction(durable=may_restrict):
                 count = self._apply(first, leaves, given.get)
                 if count < len(leaves):
                     tree = self._tree.copy()

@@ -61,6 +61,7 @@ class Vouchers:
             store.keep_vouchers(log, self._until)
         self._kept = dict(self._until)
         self._sizes: dict[str, int] = {}
+        self._heard: dict[str, int] = {}
         self._growth: list[tuple[int, int]] = []
         self._decided_at = self._kept_decision = stored.get(DECIDED, 0) if by_ledger else self._decide(now)
 
@@ -73,6 +74,12 @@ class Vouchers:
     def until(self) -> Mapping[str, int]:
         """For each other custodian and witness, the time until which it has vouched."""
         return self._until
+
+    @property
+    def heard(self) -> Mapping[str, int]:
+        """As :attr:`until`, but only since the start. A stored time has lost its size, so it could make a view current
+        that lacks the decisions up to that time."""
+        return self._heard
 
     @property
     def decided_at(self) -> int:
@@ -106,7 +113,8 @@ class Vouchers:
         """Record cosignatures on the first ``size`` of the ``newest`` leaves. ``cosigned`` has each signer's time."""
         complete = now if size >= newest else self._went_on(size)
         for name in self._until.keys() & cosigned.keys():
-            self._until[name] = max(self._until[name], min(cosigned[name], complete))
+            self._heard[name] = max(self._heard.get(name, 0), min(cosigned[name], complete))
+            self._until[name] = max(self._until[name], self._heard[name])
             # A custodian whose disk was reset since then may have cosigned another history too.
             if not self._by_ledger or now - cosigned[name] <= self._max_age:
                 self._sizes[name] = max(self._sizes.get(name, 0), size)

@@ -114,7 +114,7 @@ class Decisions:
         self._requests.withdraw()
         # An unread leaf could be a roster.
         if read >= accepted and not self._is_replaced_by(voters.roster):
-            self._vouchers.advance(voters.reached({**self._vouchers.until, self._me: now}, counted))
+            self._vouchers.advance(voters.reached({**self._vouchers.heard, self._me: now}, counted))
         return max(size, in_force.index + 1, min(read, voters.reached(sizes, counted)))
 
     def _is_replaced_by(self, decided: Roster) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.keystore.database import Vault
 from keyquorum_custodian.keystore.rekey import reseal
@@ -11,6 +12,7 @@ from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
 from tests.adversarial.ceremonies.test_unsigned_rotations import ME, Unsigned
+from tests.adversarial.ledger.test_continuations import GRANT, withdrawal
 from tests.support.ceremonies import Make, derived, refused
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.scenes.changes import enter, let_ledger_decide, show
@@ -101,6 +103,14 @@ def test_a_lost_certificate_does_not_bring_the_earlier_epoch_back(committee, cut
     show(committee)
     assert [row.state for row in node.keystore.epochs("key-1")] == ["retired", "active"]
     assert derived(committee, 2) != derived(committee, 1)
+
+
+def test_a_revocation_that_was_read_survives_without_its_decision(committee, cut_power):
+    committee.ledger.enter(change := withdrawal(committee, ends=(GRANT,)))
+    witness = committee.open(ME).witness
+    witness.update(committee.ledger.update(witness.size))
+    cut_power()
+    assert committee.open(ME).changes.index_of(name_of(change).digest) is not None
 
 
 def test_parts_that_were_dealt_twice_never_meet_in_a_certificate(committee, cut_power):

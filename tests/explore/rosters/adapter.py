@@ -187,7 +187,7 @@ class _Vouchers:
     def __init__(self, me: Voter, installed: Link, shown: Shown) -> None:
         known = [(voter, size) for voter, size in shown.sizes if voter != me and voter in installed.voters]
         self.sizes = {voter.name: size for voter, size in known}
-        self.until = {voter.name: NOW if voter.bit & shown.fresh else LONG_AGO for voter, _ in known}
+        self.until = self.heard = {voter.name: NOW if voter.bit & shown.fresh else LONG_AGO for voter, _ in known}
         self.decided_at = 0
 
     def advance(self, decided_at: int) -> None:
