@@ -304,7 +304,7 @@ class _Work:
         around, parts = self._with, await self._data.parts(documents)
         self._data.require_jail()
         windows, self._windows = self._windows if time.monotonic() - self._started < _FRESH_SECONDS else (), ()
-        return await obtain_key(
+        obtained = await obtain_key(
             around.link,
             documents,
             roster or around.roster,
@@ -319,6 +319,9 @@ class _Work:
             attempt_keys=self._meeting.take_keys if self._meeting else lambda keys: None,
             said=around.said,
         )
+        if parts is not None:
+            self._data.same_keys.require(parts)
+        return obtained
 
     async def _deliver(
         self, documents: JobDocuments, keys: JobKeys, end: Ending, beat: Heartbeat, sealed: dict[str, Sealed]

@@ -6,8 +6,11 @@ part proves that its sender lied.
 
 from __future__ import annotations
 
+import hashlib
+import hmac
 import struct
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -18,7 +21,7 @@ from keyquorum_core.errors import Reason, RefusedError
 if TYPE_CHECKING:
     from keyquorum_core.job.manifest import Manifest
 
-__all__ = ["DataInput", "Parts", "encode_parts", "inputs_digest", "job_inputs"]
+__all__ = ["DataInput", "Parts", "SameKeys", "encode_parts", "inputs_digest", "job_inputs"]
 
 _PART: Final = struct.Struct(">BB32s")
 
@@ -105,3 +108,21 @@ class Parts:
     def key(self, number: int) -> bytes:
         """The key of input ``number``. SECRET. Raises the error of :meth:`DataSetHeader.unwrap`."""
         return self.headers[number].unwrap(self._found[number])
+
+
+class SameKeys:
+    """Compares the data keys of each renewal with those of the first release. It keeps only their hash."""
+
+    def __init__(self) -> None:
+        self._first = b""
+
+    def require(self, parts: Parts) -> None:
+        """Raises :class:`RefusedError` (``UNSEAL``). A rewrapped header has the same key, so it passes."""
+        found = hashlib.sha256()
+        for number in range(len(parts.headers)):
+            with suppress(RefusedError):  # in the first release, the reader of that data reports it
+                found.update(parts.key(number))
+        self._first = self._first or found.digest()
+        # A quorum of the job's epoch could replace the header of a later epoch's data by one that it can open.
+        if not hmac.compare_digest(found.digest(), self._first):
+            raise RefusedError(Reason.UNSEAL, "the renewal gives other keys for the data sets than the first release")

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from keyquorum_core.crypto.hpke import suite_of
-from keyquorum_core.datasets.parts import DataInput, Parts, job_inputs
+from keyquorum_core.datasets.parts import DataInput, Parts, SameKeys, job_inputs
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest, job_id, open_manifest, peek_manifest, subject
 from keyquorum_core.release.answers import Answers
@@ -62,6 +62,7 @@ class Leasing:
         self._instance = instance
         self._rosters = RosterInUse(config)
         self._fetched = ""
+        self._same_keys: dict[str, SameKeys] = {}  # for each version of the service
         self.problem: KeyquorumError | None = None
         """Why the latest request for a lease has failed, or has no quorum yet. None after a lease."""
         self.link = Link(self.config, self._rosters.current, load_tls(config))
@@ -123,6 +124,7 @@ class Leasing:
             ),
             said=partial(self._say_why, answers),
         )
+        self._same_keys.setdefault(service_id, SameKeys()).require(parts)
         # A quorum of the epoch's rule need not have an honest member any more. Release 0.2 makes no statements.
         if roster.cluster_id and not roster.quorum_of().is_qualified(found.used):
             await require_standing(link, roster, manifest, self.binding.subject)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.datasets.parts import DataInput, Parts, inputs_digest, job_inputs
+from keyquorum_core.datasets.parts import DataInput, Parts, SameKeys, inputs_digest, job_inputs
 from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
@@ -40,6 +40,7 @@ class JobData:
     def __init__(self, around: Surroundings) -> None:
         self._with = around
         self._asked = False
+        self.same_keys = SameKeys()
         self._first: Parts | None = None
         self.granted = False
         """Whether the job reads data of another owner."""

@@ -130,6 +130,8 @@ def test_revoke_does_not_trust_a_list_of_earlier_operators(scene, monkeypatch):
     in_line = replace(void, replaces=stated(scene, monkeypatch)["revocations"].digest)
     assert "nothing was signed" in revoke(scene, monkeypatch, in_line, signers=("quinn", "per"))
     assert "skips too many" in revoke(scene, monkeypatch, replace(void, version=2**53 - 2))
+    far = void.issued_at + 10**8
+    assert "NOT_YET_VALID" in revoke(scene, monkeypatch, replace(void, issued_at=far, expires_at=far + 99))
     said = revoke(scene, monkeypatch, void, signers=("olga",))
     assert "SIGNATURE_MISSING" in said
     assert "keyquorum cluster apply" in said

@@ -303,7 +303,7 @@ async def test_an_invented_epoch_number_ends_with_its_roster(scene):
             on_wire(patch, edit)
             with pytest.raises(KeyquorumError):
                 await cipher.prepare()
-        assert (await client.key("key-1")).epoch == 2  # all are honest from here on
+        assert await cipher.prepare() == 2  # all are honest from here on
         assert (epoch_of(await cipher.encrypt(b"x")), await cipher.prepare()) == (2, 2)
 
 

@@ -340,6 +340,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
 def _newest_held(present: HeldRevocations) -> Bulletin | None:
     """The list that the coordinator requires the next one to follow."""
     from keyquorum.admin.inbox.items import MAX_SKIP
+    from keyquorum_core.joining.register import MAX_AHEAD
+    from keyquorum_core.revocations import Revocations
 
     lapsed, version = present.lapsed, present.document.version if present.document else 0
     if lapsed is None or lapsed.version < version:
@@ -349,6 +351,15 @@ def _newest_held(present: HeldRevocations) -> Bulletin | None:
         raise RefusedError(
             Reason.BULLETIN,
             f"the coordinator's {lapsed.name} is from earlier operators, and skips too many versions",
+            next_step="Run `keyquorum cluster apply` first. It makes a successor of the ledger's list.",
+        )
+    # A cancellation repeats an entry's date, and a lift with a future date would end later revocations.
+    entries = Revocations.read(lapsed)
+    dates = (each.at for each in (*entries.revoked.values(), *entries.lifted.values()))
+    if max(lapsed.issued_at, *dates, 0) > time.time() + MAX_AHEAD:
+        raise RefusedError(
+            Reason.NOT_YET_VALID,
+            f"the coordinator's {lapsed.name} is from earlier operators, and has a date in the future",
             next_step="Run `keyquorum cluster apply` first. It makes a successor of the ledger's list.",
         )
     # They could also choose its predecessor and its signers' names. So it always counts as void, and is reviewed.

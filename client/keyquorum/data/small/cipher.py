@@ -321,6 +321,8 @@ class AsyncCipher:
 
     async def _open(self) -> None:
         roster, keys = self._session.profile.roster, await self._session.unlocked("owner")
+        if self._opened is not None and self._opened_under is not roster:
+            self._forget()
         self._opened_under = roster
         # Simultaneous calls share one. Earlier custodians could have stated a false identity of the team.
         if self._opened is None or self._opened.owner != keys.owner_identity:

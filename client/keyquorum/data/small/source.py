@@ -47,7 +47,7 @@ class Seen:
 
     epoch: int = 0
     roster: int = 0
-    """The version of the roster under which that look-up began."""
+    """The version of the roster whose custodians have stated it."""
 
 
 class _Failures:
@@ -107,8 +107,11 @@ class Source:
         async with self._changing:
             if unless_known and self._present is not None:
                 return self._present
-            roster = self._session.profile.roster.version
-            record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
+            while True:
+                roster = self._session.profile.roster.version
+                record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
+                if roster == self._session.profile.roster.version:
+                    break
             # A custodian that stays away can delay the next steps. That must not keep a retired epoch's key in use.
             if roster > self._seen.roster:  # earlier custodians could have invented a high number
                 self._seen.roster, self._seen.epoch = roster, 0
