@@ -108,6 +108,7 @@ class Reader:
         # After a crash or a listener's error, a restriction could be read but not applied.
         if self.changes.cluster_id and not self._told:
             self._tell()
+            self._advance_time()
         # The ledger's roster could withdraw what the installed one trusts.
         self.rivals.require_none()
         # An unread leaf could be a revocation.
@@ -182,8 +183,17 @@ class Reader:
             decided = self.transitions.decided(self.read, self._witness.size)
         elif not self.changes.cluster_id and before < self.read:
             decided = min(self.read, self._witness.decided_size)
-        if decided <= before:
-            return
+        if decided > before:
+            self._store_decided(decided)
+        self._advance_time()
+
+    def _advance_time(self) -> None:
+        # This comes last, so that a crash leaves no current view whose decisions are not stored and carried out.
+        if self._told and self._witness.vouchers is not None:
+            self._witness.vouchers.advance_proposed(lambda history: self.changes.knows(history, self.decided))
+
+    def _store_decided(self, decided: int) -> None:
+        before = self.decided
         # The others can decide runs in the old log after this custodian has left it, until the new one is decided.
         since = max(self._since, int(self._clock())) if not before and self.since else self._since
         has_changes = self.changes.before(decided) != self.changes.before(before)

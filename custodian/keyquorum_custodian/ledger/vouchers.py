@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from itertools import takewhile
 from typing import Final
 
 from keyquorum_core.errors import Reason, RefusedError
@@ -62,6 +63,7 @@ class Vouchers:
         self._kept = dict(self._until)
         self._sizes: dict[str, int] = {}
         self._heard: dict[str, int] = {}
+        self._proposed: dict[str, int] = {}
         self._growth: list[tuple[int, int]] = []
         self._decided_at = self._kept_decision = stored.get(DECIDED, 0) if by_ledger else self._decide(now)
 
@@ -90,6 +92,19 @@ class Vouchers:
         """The size of the largest tree that enough of them have cosigned since the start. This custodian has accepted
         ``own`` leaves, and never cosigns another history."""
         return self._trust.decided_at({**self._sizes, self._me: own})  # sizes are ordered as times are
+
+    def propose(self, decided_at: int, history: str) -> None:
+        """Note a decision time that counts once the changes of ``history`` are decided.
+
+        After a long gap, a new cosignature on the old tree is as recent as one on the new tree. Together they show that
+        this custodian has read every decided change, but not which ones are decided."""
+        if decided_at > max([self._decided_at, *self._proposed.values()]):
+            self._proposed[history] = decided_at
+
+    def advance_proposed(self, is_decided: Callable[[str], bool]) -> None:
+        """Raise the decision time to each proposed one whose history is decided. Raises ``STORAGE``."""
+        for history in list(takewhile(is_decided, self._proposed)):
+            self.advance(self._proposed.pop(history))
 
     def advance(self, decided_at: int) -> None:
         """Raise the decision time. Raises ``STORAGE``."""

@@ -97,7 +97,7 @@ class Decisions:
         self._vouchers.advance(self._inherited)
 
     def decided(self, read: int, accepted: int) -> int:
-        """How many of the ``read`` leaves are decided. Also advances the decision time."""
+        """How many of the ``read`` leaves are decided. Also proposes the decision time."""
         size, sizes = self._changes.decided_size, {**self._vouchers.sizes, self._me: read}
         if not self._new_log.accepted:  # check
             return size
@@ -114,7 +114,8 @@ class Decisions:
         self._requests.withdraw()
         # An unread leaf could be a roster.
         if read >= accepted and not self._is_replaced_by(voters.roster):
-            self._vouchers.advance(voters.reached({**self._vouchers.heard, self._me: now}, counted))
+            vouched = voters.reached({**self._vouchers.heard, self._me: now}, counted)
+            self._vouchers.propose(vouched, self._changes.history)
         return max(size, in_force.index + 1, min(read, voters.reached(sizes, counted)))
 
     def _is_replaced_by(self, decided: Roster) -> bool:

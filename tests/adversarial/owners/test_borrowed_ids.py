@@ -297,7 +297,9 @@ async def test_a_header_with_another_key_than_its_bodys_is_not_rewrapped(owner, 
     before, opening = path.read_bytes(), "keyquorum.data.sealed.opening"
     owner.session.key = AsyncMock(return_value=SimpleNamespace(epoch=2))
     monkeypatch.setattr(f"{opening}.warn_if_recoverable", AsyncMock())
-    monkeypatch.setattr(f"{opening}.sealing_key_of", AsyncMock(return_value=SimpleNamespace(confirmed=True)))
+    monkeypatch.setattr(
+        f"{opening}.sealing_key_of", AsyncMock(return_value=SimpleNamespace(require_confirmed=lambda: None))
+    )
     monkeypatch.setattr(f"{opening}.open_header", AsyncMock(return_value=bytes(32)))
     call = sealed.rewrap(owner.session, DataFile.of(header), path, SimpleNamespace(epoch=2), silent)
     assert await refusal(call) is Reason.ARTIFACT

@@ -145,7 +145,7 @@ class _Word(NamedTuple):
 class _Log:
     """Stands in for ``Changes``. The content of a roster's leaf is the roster itself."""
 
-    log = "present"
+    log, history = "present", ""
 
     def __init__(self, installed: Link, shown: Shown, decided: int) -> None:
         self._shown, self._leaves = shown, _leaves(shown.newest)
@@ -189,6 +189,9 @@ class _Vouchers:
         self.sizes = {voter.name: size for voter, size in known}
         self.until = self.heard = {voter.name: NOW if voter.bit & shown.fresh else LONG_AGO for voter, _ in known}
         self.decided_at = 0
+
+    def propose(self, decided_at: int, _history: str) -> None:
+        self.advance(decided_at)  # the product may wait longer
 
     def advance(self, decided_at: int) -> None:
         self.decided_at = max(self.decided_at, decided_at)
