@@ -12,6 +12,7 @@ import secrets
 import stat
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from io import FileIO
 from pathlib import Path
 from types import TracebackType
@@ -24,7 +25,7 @@ from keyquorum.data.file import DEFAULT_NAME, DataFile
 from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum.data.sealed.file import decrypt_sealed, is_sealed, read_sealed, replace_header, rewound
 from keyquorum.data.sealed.opening import open_header, rewrap_header
-from keyquorum_core.datasets.body import MAGIC
+from keyquorum_core.datasets.body import MAGIC, CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
@@ -191,7 +192,10 @@ class DataKey:
             if is_sealed(opened):
                 sealed = read_sealed(opened)
                 new._check_names(DataFile.of(sealed), {new.epoch})
-                moved = self._asking(sealed).run(lambda client: rewrap_header(client, sealed, new.epoch, progress))
+                check_key = partial(CommittedBody, body=opened)
+                moved = self._asking(sealed).run(
+                    lambda client: rewrap_header(client, sealed, new.epoch, progress, check_key)
+                )
                 replace_header(place, moved)
                 return DataFile.of(moved, new.rewrap_before)
             preamble = read_preamble(opened)

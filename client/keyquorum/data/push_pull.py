@@ -16,7 +16,7 @@ from typing import Final
 
 from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.files.placing import open_unfollowed
-from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.data.classifications import check_classification
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import DataSet, Store
@@ -24,11 +24,12 @@ from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.artifact import HEADER_BYTES
 from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.uncached import PAGE, write_uncached
 
-__all__ = ["pull", "push"]
+__all__ = ["pull", "push", "start_of_body"]
 
 _MAX_CONNECTIONS: Final = 64
 _LOG = logging.getLogger("keyquorum")
@@ -97,6 +98,13 @@ async def pull(store: Store, name: str, out: Path, *, connections: int, progress
             await transfer.each_block(one)
             await transfer.in_thread(_publish, file, header, out)
     return entry.facts
+
+
+async def start_of_body(store: Store, header: DataSetHeader) -> bytes:
+    """The first bytes of the stored body, which commit to its key. They are verified with the data set's digest."""
+    async with _transfer(store, header, 1, _Meter(silent, Stage.DOWNLOAD, header)) as transfer:
+        digests = transfer.expect(await transfer.read(transfer.layout.count, transfer.root))
+        return bytes((await transfer.read(0, digests[0]))[:HEADER_BYTES])
 
 
 class _Meter:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import io
 import logging
 import os
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
 
 from keyquorum.cluster.heirs import is_own
@@ -15,10 +17,11 @@ from keyquorum.data.file_ids import registered_ids, unmatched
 from keyquorum.data.listing import Listing, require_meant
 from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.data.notices import notify
-from keyquorum.data.push_pull import pull, push
-from keyquorum.data.sealed.opening import rewrap_header
+from keyquorum.data.push_pull import pull, push, start_of_body
+from keyquorum.data.sealed.opening import open_header, rewrap_header
 from keyquorum.data.store import DataSet, Store
 from keyquorum.data.uses import require_unused, some_of
+from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
@@ -115,7 +118,15 @@ class StorageMethods:
         # The coordinator could send a removed data set, and leave the present one under a stolen epoch.
         if name == entry.facts.name:
             await require_meant(self._session, entry.header)
-        header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)
+        me = await self._session.unlocked("owner")
+        if entry.header.signer in (me.identity.public, me.owner_identity):
+            header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)
+        else:
+            # A former member could sign a header with another key, so that the real header's epoch is given up.
+            check_key = partial(CommittedBody, body=io.BytesIO(await start_of_body(store, entry.header)))
+            header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent, check_key)
+            if header is entry.header:
+                check_key(await open_header(self._session, header, progress or silent))
         return (await store.announce(header, rewrapped=True)).facts
 
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:

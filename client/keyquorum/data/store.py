@@ -142,6 +142,9 @@ class Store:
         epoch = entry.header.epoch
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
         earlier = {each for each in before if each < epoch}
+        # It could also show a newer header with a false key, which a former member has signed.
+        if entry.header.encoded != header.encoded and entry.header.signer not in (own.public, me.owner_identity):
+            earlier = set()
         await track(self._session, header.key_id, _file_id(header), {epoch} - confirmed, earlier, as_of=began)
         return entry
 
