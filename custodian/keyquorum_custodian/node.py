@@ -199,6 +199,7 @@ class Node:
         now, half = int(self.clock()), self.config.max_decision_age // 2
         if self.witness.log and now - self.witness.decided_at > half and self.changes.needed_roster() is None:
             late = sorted(name for name, until in self.witness.vouched_until.items() if now - until > half)
+            late = late or (self.witness.vouchers.behind() if self.witness.vouchers else [])
             since = f"for {duration(now - self.witness.decided_at)}" if self.witness.decided_at else "so far"
             out.append(
                 f"{since} too few custodians or witnesses have vouched for this view of"

@@ -101,6 +101,11 @@ class Vouchers:
         if decided_at > max([self._decided_at, *self._proposed.values()]):
             self._proposed[history] = decided_at
 
+    def behind(self) -> list[str]:
+        """If a proposed time waits for a decision: the voters that have cosigned less than the others."""
+        most = max(self._sizes.values(), default=0) if self._proposed else 0
+        return sorted(name for name in self._until if self._sizes.get(name, 0) < most)
+
     def advance_proposed(self, is_decided: Callable[[str], bool]) -> None:
         """Raise the decision time to each proposed one whose history is decided. Raises ``STORAGE``."""
         for history in list(takewhile(is_decided, self._proposed)):
@@ -157,6 +162,14 @@ class Vouchers:
             for name, until in sorted(self._until.items())
             if now - until > self._max_age
         ]
+        if age > 0 and any(now - each <= self._max_age for each in self._proposed.values()):
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                "this custodian was away for long, and has since read a change that is not decided",
+                expected=f"cosignatures on it by {self._trust.deciders()}",
+                actual=f"none from {', '.join(self.behind()) or 'the others'}",
+                next_step="Start the missing custodians or witnesses again.",
+            )
         if self._by_ledger and age > 0 and now - self._decide(now) <= self._max_age:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,

@@ -85,6 +85,8 @@ class Decisions:
         # A new or restored custodian can have that roster too, from a ceremony or its backup.
         if self._restore_state.mark is not None or not served_before(keystore, self._roster, self._me):  # check
             return
+        if older.log_key == self._roster.log_key:  # an earlier log has ended before that roster
+            stored = LedgerStore(keystore).vouchers(self._changes.log)
         self._before = Voters(older)
         self._inherited = self._before.trust.decided_at({**stored, self._me: now})
 

@@ -7,11 +7,12 @@ import pytest
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CosignedNote
-from tests.adversarial.ledger.test_continuations import last
+from tests.adversarial.ledger.test_continuations import last, withdrawal
 from tests.adversarial.reports.test_across_continuations import (
     lines,
     made,
@@ -22,7 +23,9 @@ from tests.adversarial.reports.test_across_continuations import (
     with_witness,
 )
 from tests.support.ceremonies import Destroy
+from tests.support.custodian import build_committee
 from tests.support.policies import ALLOW_ALL
+from tests.support.scenes import gate
 from tests.support.scenes.transitions import DAY, FIVE, add_witness, continue_log, next_roster, serving, vouch
 
 
@@ -100,6 +103,9 @@ def test_cosignatures_of_different_sizes(tmp_path, how, what, attack, expected):
     s = Scene(tmp_path, how, what)
     s.catch_up(s.old if attack else s.c.ledger.size)
     assert s.attempt(s.honest) is expected
+    if attack:
+        with pytest.raises(KeyquorumError, match=f"change that is not decided.*none from {min(s.corrupt)}"):
+            s.c.nodes[s.victim].reader.require_current(s.c.clock.now)
     vouch(s.c)
     assert serving(s.c) == set(s.c.ids)
     s.c.close()
@@ -209,3 +215,43 @@ def test_an_erased_epoch_is_not_served_weeks_later(tmp_path, how, restart):
         found.append(attempt(c, victim, corrupt, log))
     c.close()
     assert found == [Reason.LEDGER_UNWITNESSED if restart else Reason.KEY_STATE] * 2
+
+
+def test_a_witness_that_is_always_one_change_behind(tmp_path):
+    c = with_witness(tmp_path)
+    up = c.ids[:2]
+    for i in range(10):
+        c.clock.now += 4 * 3600
+        signed = c.ledger.cosigned(by=["w1"])
+        c.ledger.enter(withdrawal(c, ends=(f"{i:032x}",)))
+        for n in up:
+            show(c, n, [signed])
+        assert serving(c, up) == set(up)
+    print("lag", c.clock.now - c.nodes[up[0]].witness.decided_at)
+    c.close()
+
+
+def show(c, name, notes, **how):
+    log, w = c.ledger, c.nodes[name].witness
+    vouched = tuple(CosignedNote(n.encode(), log.consistency(n.checkpoint.size)) for n in notes)
+    w.update(replace(log.update(w.size), vouched=vouched, **how))
+
+
+def note(c, names):
+    return c.ledger.checkpoint().with_signatures(*(x for n in names for x in lines(c, n, c.ledger)))
+
+
+def test_jobs_continue_in_an_upgrade_long_after_a_continuation(tmp_path):
+    c = build_committee(tmp_path, clock=gate.Clock())
+    c.open_all()
+    c.generate()
+    c.ledger.fill(1)
+    vouch(c)
+    continue_log(c, last(c.ledger), [])
+    c.clock.now += 5 * DAY
+    vouch(c)
+    assert serving(c) == set(c.ids)
+    next_roster(c, oldest_release=RELEASE)
+    vouch(c, c.ids[:2])
+    assert serving(c, c.ids[:2]) == set(c.ids[:2])
+    c.close()
