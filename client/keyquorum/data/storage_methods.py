@@ -22,7 +22,7 @@ from keyquorum.data.sealed.opening import open_header, rewrap_header
 from keyquorum.data.store import DataSet, Store
 from keyquorum.data.uses import require_unused, some_of
 from keyquorum_core.datasets.body import CommittedBody
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
 
@@ -121,6 +121,12 @@ class StorageMethods:
         me = await self._session.unlocked("owner")
         if entry.header.signer in (me.identity.public, me.owner_identity):
             header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)
+        elif not entry.facts.complete:
+            raise StateError(
+                Reason.STATE,
+                f"the upload of {entry.facts.name} is unfinished, so another signer's header cannot be checked",
+                next_step=f"Finish the push, or run `keyquorum data remove {entry.facts.digest}`.",
+            )
         else:
             # A former member could sign a header with another key, so that the real header's epoch is given up.
             check_key = partial(CommittedBody, body=io.BytesIO(await start_of_body(store, entry.header)))

@@ -128,7 +128,9 @@ class Store:
         began = self._session.clock()
         me = await self._session.unlocked("owner")
         confirmed, own = set[int](), me.identity
-        if header.signer not in (own.public, me.owner_identity) and await is_own(self._session, header.signer):
+        trusted = own.public, me.owner_identity
+        is_checked = rewrapped or header.signer in trusted
+        if header.signer not in trusted and await is_own(self._session, header.signer):
             header = await asyncio.to_thread(header.signed_by, own)  # a retired identity can store nothing
         if rewrapped and self._session.changes("owner") is not None:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])
@@ -142,10 +144,18 @@ class Store:
         epoch = entry.header.epoch
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
         earlier = {each for each in before if each < epoch}
-        # It could also show a newer header with a false key, which a former member has signed.
-        if entry.header.encoded != header.encoded and entry.header.signer not in (own.public, me.owner_identity):
-            earlier = set()
-        await track(self._session, header.key_id, _file_id(header), {epoch} - confirmed, earlier, as_of=began)
+        if entry.header.encoded != header.encoded:
+            is_checked = entry.header.signer in trusted
+        # A former member could have signed a newer header with a false key, for this answer or for an earlier pull.
+        kept = set() if is_checked else {header.epoch, *earlier} - {epoch}
+        needed = {epoch, *kept} - confirmed
+        await track(self._session, header.key_id, _file_id(header), needed, earlier - kept, as_of=began)
+        for each in sorted(kept):
+            _LOG.warning(
+                "warning: someone else has signed the newest header of %s, so it also keeps epoch %d. If `keyquorum"
+                " data rewrap` accepts that header, run `keyquorum data deregister --key %s --epoch %d --digest %s`.",
+                *(entry.facts.name, each, header.key_id, each, _file_id(header)),
+            )
         return entry
 
     async def blocks(self, header: DataSetHeader) -> dict[int, bytes]:
@@ -203,6 +213,9 @@ class Store:
     async def _stored(self, answer: Claimed[pb.StoredDataSet], header: DataSetHeader) -> Entry:
         """What the store has for ``header``: that one, or a newer one. Raises ``EPOCH``."""
         entry = await self._open(answer, header.digest)
+        if entry.header.key_id != header.key_id:
+            message = "the coordinator keeps a header of another key"
+            raise RefusedError(Reason.UNKNOWN_KEY, message, expected=header.key_id, actual=entry.header.key_id)
         # The coordinator could go back to an epoch that a rewrap has released.
         if (epoch := entry.header.epoch) < header.epoch:
             raise RefusedError(

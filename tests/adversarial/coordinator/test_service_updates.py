@@ -14,13 +14,15 @@ from keyquorum_coordinator.api.access import JobRequests
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import TopicState
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import RELEASE
 from tests.adversarial.coordinator.test_nothing_to_change import Coordinator, revoke
 from tests.adversarial.promises import test_epochs_in_the_ledger
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster
+from tests.adversarial.reports.test_after_growth import on_wire
 from tests.adversarial.transitions.test_overlapping_commands import delay
 from tests.integration.worker import test_inherited_services
 from tests.support.agents import describe
@@ -211,3 +213,29 @@ def test_a_revocation_voids_a_list_that_a_continuation_has_left_out(committee, i
     revoke(coordinator.listing().end_services, "model")
     enter(committee, old.contents[lost])
     assert committee.nodes["ch-1"].changes.index_of(name_of(old.contents[lost]).digest) is None
+
+
+@pytest.mark.parametrize("command", ["revoke", "update"])
+async def test_a_command_ends_no_service_of_another_owner_name(owners, folder, monkeypatch, command):
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+    await owners.transfer(owners.new("dora"), owners.alice)
+    seen = []
+    async with connect(owners.scene) as alice:
+        await alice.service_create(folder, **TERMS)
+        with monkeypatch.context() as patch:
+            on_wire(patch, lambda _, answer: seen.extend(getattr(answer, "services", ())))
+            (own,) = await alice.services()
+    service = peek_manifest(seen[0].manifest), bytes.fromhex(own.manifest_sha256)
+    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
+    async with connect(owners.scene) as dora:
+        await dora.service_create(folder, **TERMS)
+        assert owners.gate_serves(service)
+
+        def edit(request, answer):
+            if type(request).__name__ == "ListServicesRequest" and not request.after:
+                answer.services.insert(0, seen[0])
+
+        on_wire(monkeypatch, edit)
+        with pytest.raises(KeyquorumError, match="another owner"):
+            await (dora.service_update(folder) if command == "update" else dora.service_revoke("dora/model"))
+    assert owners.gate_serves(service)

@@ -146,3 +146,14 @@ def test_revoke_does_not_follow_a_list_that_is_too_late(scene, monkeypatch):
     assert made.replaces == real.digest
     scene.inbox("olga").sign(made.digest)
     assert list_in_use(scene, late).find("job", JOB)
+
+
+def test_earlier_operators_do_not_choose_the_end_date(scene, monkeypatch):
+    _, second = two_lists(scene)
+    entry = {**second.body["revoked"][0], "target": "job", "subject": JOB}
+    in_force = replace(second, body={"revoked": [entry], "lifted": []})
+    strand(scene, monkeypatch, in_force, replace(in_force, version=3))
+    forged = replace(in_force, version=4, expires_at=2**53 - 1)
+    revoke(scene, monkeypatch, forged)
+    (made,) = scene.board.register.proposals
+    assert made.content.expires_at <= max(in_force.expires_at, time.time() + 366 * 86400)

@@ -2,9 +2,11 @@
 
 import pytest
 
+import keyquorum
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.store import Store
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.trust.data_notices import dependents
@@ -12,6 +14,7 @@ from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.adversarial.reports.test_after_growth import on_wire
 from tests.adversarial.reports.test_earlier_quorums import push
 from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
+from tests.support.custodian import PASSPHRASE
 
 __all__ = ["older", "scene", "with_bob"]
 
@@ -39,3 +42,80 @@ async def test_a_removed_member_spoils_no_rewrap_of_a_stored_data_set(scene, tmp
         assert all(dependents(each.keystore, "key-1", 1) for each in scene.committee.nodes.values())
         shown.append(make_header(real.description, true_key, keys[1], signer))
         assert (await alice.data_rewrap("d")).epoch == 2
+
+
+def kept(scene, epoch):
+    return [bool(dependents(each.keystore, "key-1", epoch)) for each in scene.committee.nodes.values()]
+
+
+def warnings(caplog):
+    return [each.getMessage() for each in caplog.records if each.name == "keyquorum" and each.levelno >= 30]
+
+
+async def member(scene, alice, bob, *, removed=True):
+    await alice.team_add("bob", until="1d", identity=scene.committee.folder / "bob.pub.json")
+    if removed:
+        await alice.team_remove("bob")
+    return (await bob._session.unlocked("owner")).identity
+
+
+async def seal(scene, alice, folder):
+    (folder / "plain").write_text("x")
+    owner = {"identity": scene.committee.folder / "alice.key.json", "passphrase": PASSPHRASE}
+    to = await alice.key_export("key-1")
+    keyquorum.seal(folder / "plain", folder / "d.kqs", to=to, name="d", classification="personal", **owner)
+    return read_sealed(folder / "d.kqs")
+
+
+def show(patch, header):
+    def edit(_, answer):
+        if type(answer).__name__ == "StoredDataSet":
+            answer.header = header.encoded
+
+    on_wire(patch, edit)
+
+
+@pytest.mark.parametrize("lies", [True, False])
+async def test_a_push_registers_its_epoch(scene, tmp_path, monkeypatch, caplog, lies):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        signer = await member(scene, alice, bob)
+        real = await seal(scene, alice, tmp_path)
+        await alice.key_rotate("key-1")
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), signer)
+        caplog.clear()
+        with monkeypatch.context() as patch:
+            if lies:
+                show(patch, false)
+            await alice.data_push(tmp_path / "d.kqs")
+        assert (await alice.data_set("d")).epoch == 1
+        assert (bool(warnings(caplog)), all(kept(scene, 1))) == (lies, True)
+
+
+async def test_pull_and_push_keep_the_real_epoch(scene, tmp_path, monkeypatch, caplog):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        signer = await member(scene, alice, bob)
+        await push(scene, alice, tmp_path)
+        await alice.key_rotate("key-1")
+        real = read_sealed(tmp_path / "d.kqs")
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), signer)
+        caplog.clear()
+        with monkeypatch.context() as patch:
+            show(patch, false)
+            await alice.data_pull("d", tmp_path / "copy.kqs")
+        assert all(kept(scene, 1))
+        await alice.data_push(tmp_path / "copy.kqs", verify=True)
+        assert "also keeps epoch 1" in warnings(caplog)[0]
+        assert all(kept(scene, 1))
+
+
+async def test_an_unfinished_upload_of_a_member_cannot_move(scene, tmp_path):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        signer = await member(scene, alice, bob, removed=False)
+        real = await seal(scene, alice, tmp_path)
+        key = await open_header(alice._session, real, silent)
+        await Store(alice._session).announce(
+            make_header(real.description, key, await alice.key_export("key-1"), signer)
+        )
+        await alice.key_rotate("key-1")
+        with pytest.raises(KeyquorumError, match="Finish the push"):
+            await alice.data_rewrap(real.digest)

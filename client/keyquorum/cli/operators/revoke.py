@@ -362,8 +362,9 @@ def _newest_held(present: HeldRevocations) -> Bulletin | None:
             f"the coordinator's {lapsed.name} is from earlier operators, and has a date in the future",
             next_step="Run `keyquorum cluster apply` first. It makes a successor of the ledger's list.",
         )
-    # They could also choose its predecessor and its signers' names. So it always counts as void, and is reviewed.
-    return replace(lapsed, replaces=lapsed.digest, signers=())
+    end = present.document.expires_at if present.document else 0
+    # They could also choose its end, predecessor and signers' names. So it always counts as void, and is reviewed.
+    return replace(lapsed, replaces=lapsed.digest, signers=(), expires_at=max(end, lapsed.issued_at + 1))
 
 
 def _follows(listed: Bulletin, lineage: Lineage) -> bool:

@@ -41,7 +41,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, within
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.artifact import ciphertext_size
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.bundle import bundle_size
@@ -278,7 +278,11 @@ class ServiceMethods:
     async def _service(self, claimed: Claimed[pb.StoredService]) -> ServiceRecord:
         stored = to_verify(claimed)
         me, claimed_by = await self._session.unlocked("owner"), peek_manifest(stored.manifest)
-        signer = claimed_by.owner_identity if claimed_by.owner == me.name else me.identity.public
+        # An heir has several names. The coordinator could have it end the service of another one.
+        if claimed_by.owner != me.name:
+            what = "the coordinator sent a service of another owner"
+            raise RefusedError(Reason.UNKNOWN_OWNER, what, expected=me.name, actual=claimed_by.owner)
+        signer = claimed_by.owner_identity
         manifest, payload = open_manifest(stored.manifest, signer)
         state = "revoked" if stored.revoked else "active" if self._session.clock() < manifest.not_after else "ended"
         if not await is_own(self._session, signer):
