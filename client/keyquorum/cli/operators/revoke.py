@@ -64,6 +64,7 @@ _SUBJECTS: Final = {
 
 _WITHHELD: Final = "If a lift was signed that the coordinator may withhold"
 _ONCE_SIGNED: Final = f"{_WITHHELD}, call the other operators: `keyquorum sign` has the same list again for them."
+_REPEAT: Final = f"The list is proposed already. {_WITHHELD}, repeat this command when the list is in force."
 
 _Reason = Annotated[
     str, typer.Option(help="Reason for the change. It is public: other operators and those refused can read it.")
@@ -289,7 +290,9 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         # The coordinator could withhold a lift, or have a stale quorum hide one. Only another change excludes that.
         # The command fails, so it must not bring the list's end nearer.
         made, envelope = following(again=True, expires_at=max(now + seconds, previous.expires_at if previous else 0))
-        is_listed, already = True, error if present.is_confirmed else None
+        # The entry could be from a list that the ledger lacks.
+        in_ledger = all(present.in_ledger.find(wish.target, each) for each in (subject, *also))
+        is_listed, already = True, error if present.is_confirmed and in_ledger else None
     if inbox is not None:
         # A new proposal would supersede the one that the others are signing, and lose their signatures.
         # But they must not be called to sign a waiting lift as the same list again.
@@ -298,13 +301,16 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         else:
             made = replace(made, version=max(made.version, inbox.view().next_version(made.kind)))
         item = inbox.add(sign_bulletin(made, [each.identity for each in signers]))
-        _end_if(already, _ONCE_SIGNED)
+        # The coordinator could hide that the proposal is complete, and withhold a lift that follows it.
+        _end_if(already, _REPEAT if made is previous else _ONCE_SIGNED)
         if as_json:
             output.emit({**item.as_dict(), "version": made.version, "sha256": made.digest, "sent": False})
         else:
             show_changes(item.title, item.digest, item.changes)
         if is_listed:
             output.note(f"This {wish.target} is listed already, so the list is only signed again.")
+        if made is previous:
+            output.note(_REPEAT)
         output.note("NOT IN FORCE YET. Call the other operators: they must run `keyquorum sign`.")
         return
     missing = found.roster.operator_threshold - len({each.identity.public for each in signers})
@@ -347,7 +353,7 @@ def _newest_held(present: HeldRevocations) -> Bulletin | None:
     if lapsed is None or lapsed.version < version:
         return present.document
     # Former operators could use up all versions.
-    if lapsed.version > version + MAX_SKIP:
+    if lapsed.version >= version + MAX_SKIP:
         raise RefusedError(
             Reason.BULLETIN,
             f"the coordinator's {lapsed.name} is from earlier operators, and skips too many versions",
@@ -388,6 +394,9 @@ def _reviewed(
 
     lineage = present.lineage
     follows = _follows(newest, lineage)
+    enters = follows and not waits and bool(newest.cluster_id) and on_its_way(newest, newest.replaces)
+    if enters:  # the other inboxes expect its successor
+        lineage = replace(lineage, given=newest)
     # This operator has seen exactly this difference.
     if follows and operator in newest.signers:
         return newest, lineage
@@ -395,11 +404,10 @@ def _reviewed(
     if not lacking:
         return newest, lineage
     show_changes(f"The ledger lacks these entries of {newest.name}", "", lacking, err=True)
-    enters = follows and not waits and bool(newest.cluster_id) and on_its_way(newest, newest.replaces)
     # A successor is void until its predecessor is in the ledger, so it cannot bring these entries into force.
-    if enters or lineage.given is newest:
+    if lineage.given is newest:
         output.note("That list is complete. Yours keeps its entries, and counts only after it has entered the ledger.")
-        return newest, replace(lineage, given=newest)
+        return newest, lineage
     if sys.stdin.isatty() and not as_json:
         if typer.confirm("Sign these entries too?", err=True):
             return newest, lineage
