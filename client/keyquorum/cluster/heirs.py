@@ -95,9 +95,12 @@ async def require_owners_header(session: Session, header: DataSetHeader) -> None
     """Raises ``UNKNOWN_OWNER`` unless a quorum states that the header is from the other owner that it names."""
     from keyquorum_core.changes.delegations import sealer
 
-    about, changes = header.description, Changes(session.connection("owner"), session.profile)
-    holders = {each for chain in await _holders(changes, about.owner) for each in chain}
-    holders.add((await changes.about_owner(about.owner)).statements.fingerprint_of(about.owner))
+    about, changes = header.description, session.changes("owner")
+    if changes is None:  # custodians of release 0.2 state nothing
+        return
+    holders = {(await changes.about_owner(about.owner)).statements.fingerprint_of(about.owner)}
+    if {about.owner_identity.fingerprint, header.signer.fingerprint} != holders:
+        holders.update(*await _holders(changes, about.owner))
     mark = sealer(about.owner, about.owner_identity, header.signer.fingerprint)
     may_sign = header.signer.fingerprint in holders or (await changes.read([mark])).statements.newest(mark).digest
     if about.owner_identity.fingerprint not in holders or not may_sign:

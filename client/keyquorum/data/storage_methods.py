@@ -119,7 +119,9 @@ class StorageMethods:
         if name == entry.facts.name:
             await require_meant(self._session, entry.header)
         me = await self._session.unlocked("owner")
-        if entry.header.signer in (me.identity.public, me.owner_identity):
+        # An heir's push signs a retired identity's header again, so that signature says nothing about the key.
+        is_inherited = entry.facts.complete and entry.header.description.owner_identity != me.owner_identity
+        if entry.header.signer in (me.identity.public, me.owner_identity) and not is_inherited:
             header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)
         elif not entry.facts.complete:
             raise StateError(

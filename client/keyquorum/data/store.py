@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from keyquorum.cluster.heirs import is_own, order_deletion, require_own
+from keyquorum.cluster.heirs import is_own, order_deletion, require_own, require_owners_header
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing, require_meant
 from keyquorum.data.notices import notify, track
@@ -92,7 +92,6 @@ class Store:
         return entry
 
     async def _granted(self, owner: str, name: str) -> Entry:
-        """Custodians check the owner's identity when the data is decrypted."""
         request = FindDataRequest(owner=owner, name=name)
         found = to_verify(await self.connection.unary(self.connection.sealing.FindData, request))
         header = await asyncio.to_thread(DataSetHeader.open, found.header)
@@ -101,6 +100,7 @@ class Store:
             sent = f"{about.owner}/{about.name}"
             raise RefusedError(Reason.DIGEST, "the coordinator sent another data set", expected=name, actual=sent)
         await grant_to_decrypt(self._session, header)
+        await require_owners_header(self._session, header)
         return Entry(header, _facts(header, complete=True, created_at=0))
 
     async def entries(self) -> AsyncGenerator[Entry]:
@@ -129,7 +129,7 @@ class Store:
         me = await self._session.unlocked("owner")
         confirmed, own = set[int](), me.identity
         trusted = own.public, me.owner_identity
-        is_checked = rewrapped or header.signer in trusted
+        is_checked = header.signer in trusted
         if header.signer not in trusted and await is_own(self._session, header.signer):
             header = await asyncio.to_thread(header.signed_by, own)  # a retired identity can store nothing
         if rewrapped and self._session.changes("owner") is not None:
@@ -146,14 +146,14 @@ class Store:
         earlier = {each for each in before if each < epoch}
         if entry.header.encoded != header.encoded:
             is_checked = entry.header.signer in trusted
-        # A former member could have signed a newer header with a false key, for this answer or for an earlier pull.
+        # A former member could have signed a newer header with a false key, or with a part that only a liar opens.
         kept = set() if is_checked else {header.epoch, *earlier} - {epoch}
         needed = {epoch, *kept} - confirmed
         await track(self._session, header.key_id, _file_id(header), needed, earlier - kept, as_of=began)
         for each in sorted(kept):
             _LOG.warning(
-                "warning: someone else has signed the newest header of %s, so it also keeps epoch %d. If `keyquorum"
-                " data rewrap` accepts that header, run `keyquorum data deregister --key %s --epoch %d --digest %s`.",
+                "warning: someone else has signed the newest header of %s, so it also keeps epoch %d. After you have"
+                " rewrapped it to a later epoch, run `keyquorum data deregister --key %s --epoch %d --digest %s`.",
                 *(entry.facts.name, each, header.key_id, each, _file_id(header)),
             )
         return entry

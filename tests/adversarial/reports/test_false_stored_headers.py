@@ -1,22 +1,31 @@
 """A former member signs a header with a false key, and the coordinator shows it as the stored one."""
 
+from types import SimpleNamespace
+
 import pytest
 
 import keyquorum
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.store import Store
-from keyquorum_core.datasets.header import make_header
+from keyquorum.jobs.grants.named_data import find_data
+from keyquorum_core.changes.owners import DataSetValue
+from keyquorum_core.crypto.hpke import RecipientKey, suite_of
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.trust.data_notices import dependents
+from tests.adversarial.coordinator.test_service_updates import owners
 from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.adversarial.reports.test_after_growth import on_wire
 from tests.adversarial.reports.test_earlier_quorums import push
 from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
 from tests.support.custodian import PASSPHRASE
+from tests.support.scenes.changes import owners_change
 
-__all__ = ["older", "scene", "with_bob"]
+__all__ = ["older", "owners", "scene", "with_bob"]
 
 
 @pytest.mark.parametrize("epoch", [1, 2])
@@ -119,3 +128,96 @@ async def test_an_unfinished_upload_of_a_member_cannot_move(scene, tmp_path):
         await alice.key_rotate("key-1")
         with pytest.raises(KeyquorumError, match="Finish the push"):
             await alice.data_rewrap(real.digest)
+
+
+async def test_a_header_that_needs_a_corrupt_custodian_ends_no_registration(scene, tmp_path, monkeypatch, caplog):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await push(scene, alice, tmp_path)
+        signer = await member(scene, alice, bob)
+        real = read_sealed(tmp_path / "d.kqs")
+        key = await open_header(alice._session, real, silent)  # bob has kept it from his time as a member
+        await alice.key_rotate("key-1")
+        to = await alice.key_export("key-1")
+        own = RecipientKey.generate(suite_of(to.publics[0]))
+        bad = SimpleNamespace(key_id=to.key_id, epoch=2, publics=[own.public, *to.publics[1:]])
+        false = make_header(real.description, key, bad, signer)
+        shown, honest = [false], DataSetHeader.open_parts
+
+        def open_parts(self, keys):  # only the one custodian with seeds 0 and 1 is corrupt
+            if self.encoded == false.encoded and set(keys) == {0, 1}:
+                keys = {**keys, 0: own}
+            return honest(self, keys)
+
+        def edit(_, answer):
+            if type(answer).__name__ == "StoredDataSet" and shown:
+                answer.header = shown.pop().encoded
+
+        assert all(kept(scene, 1))
+        caplog.clear()
+        with monkeypatch.context() as patch:
+            patch.setattr(DataSetHeader, "open_parts", open_parts)
+            on_wire(patch, edit)
+            assert (await alice.data_rewrap("d")).epoch == 2
+        assert "also keeps epoch 1" in warnings(caplog)[0]
+        assert all(kept(scene, 1))
+
+
+async def test_a_grantee_pulls_no_strangers_header(scene, tmp_path, monkeypatch, caplog):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await push(scene, alice, tmp_path)
+        await alice.grant_create("d", to="bob", until="1d", decrypt=True)
+        real, stranger = read_sealed(tmp_path / "d.kqs"), Identity.generate()
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), stranger)
+
+        def edit(request, answer):
+            if type(request).__name__ == "FindDataRequest":
+                answer.header = false.encoded
+
+        caplog.clear()
+        with monkeypatch.context() as patch:
+            on_wire(patch, edit)
+            with pytest.raises(KeyquorumError, match="stranger"):
+                await bob.data_pull("alice/d", tmp_path / "c.kqs")
+
+
+async def test_an_heirs_own_signature_does_not_pass_a_false_key(owners, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+    old, scene = owners.new("alice"), owners.scene
+    await owners.transfer(old, owners.alice)
+    async with connect(scene) as alice:
+        to = await alice.key_export("key-1")
+        (tmp_path / "p").write_text("x")
+        real = Sealer(describe(to, old, "d", "personal", ""), to, old.identity, silent).seal(
+            tmp_path / "p", tmp_path / "d.kqs"
+        )
+        await alice.data_push(tmp_path / "d.kqs")
+        await alice.key_rotate("key-1")
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), old.identity)
+        with monkeypatch.context() as patch:
+            show(patch, false)
+            await alice.data_pull("d", tmp_path / "c.kqs")
+        caplog.clear()
+        await alice.data_push(tmp_path / "c.kqs")
+        with pytest.raises(KeyquorumError, match="not made with the key"):
+            await alice.data_rewrap("d")
+
+
+async def test_the_coordinator_cannot_invent_what_another_owners_name_means(owners, tmp_path, monkeypatch):
+    scene, fake = owners.scene, owners.new("alice")
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await push(scene, alice, tmp_path)
+        await alice.grant_create("d", to="bob", until="1d", decrypt=True)
+        to = await alice.key_export("key-1")
+        false = Sealer(describe(to, fake, "d", "personal", ""), to, fake.identity, silent).seal(
+            tmp_path / "plain", tmp_path / "f.kqs"
+        )
+        value = DataSetValue(owner="alice", identity=fake.identity.public, name="d", digest=false.digest)
+        await owners.enter(owners_change(owners.committee, fake.identity, value))
+
+        def edit(request, answer):
+            if type(request).__name__ == "FindDataRequest":
+                answer.header = false.encoded
+
+        on_wire(monkeypatch, edit)
+        with pytest.raises(KeyquorumError, match="stranger"):
+            await find_data(bob._session, "alice/d")

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from keyquorum.cluster.heirs import require_own
+from keyquorum.cluster.heirs import require_own, require_owners_header
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import require_meant
 from keyquorum.jobs.folders.settings import JobSettings
@@ -66,8 +66,10 @@ async def find_data(session: Session, reference: str) -> DataSetHeader:
     if (about.owner, header.digest if SHA256_HEX.fullmatch(name) else about.name) != (owner, name):
         found = f"{about.owner}/{about.name}"
         raise RefusedError(Reason.DIGEST, "the coordinator sent another data set", expected=reference, actual=found)
-    if owner == me.name:  # custodians check the identities of other owners
+    if owner == me.name:
         await require_own(session, header)
+    elif not SHA256_HEX.fullmatch(name):  # the coordinator could invent an identity, and list the name under it
+        await require_owners_header(session, header)
     if not SHA256_HEX.fullmatch(name):
         await require_meant(session, header)
     return header
