@@ -227,7 +227,6 @@ def test_a_witness_that_is_always_one_change_behind(tmp_path):
         for n in up:
             show(c, n, [signed])
         assert serving(c, up) == set(up)
-    print("lag", c.clock.now - c.nodes[up[0]].witness.decided_at)
     c.close()
 
 
