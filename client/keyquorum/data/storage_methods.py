@@ -120,13 +120,13 @@ class StorageMethods:
             await require_meant(self._session, entry.header)
         me = await self._session.unlocked("owner")
         # An heir's push signs a retired identity's header again, so that signature says nothing about the key.
-        is_inherited = entry.facts.complete and entry.header.description.owner_identity != me.owner_identity
+        is_inherited = entry.header.description.owner_identity != me.owner_identity
         if entry.header.signer in (me.identity.public, me.owner_identity) and not is_inherited:
             header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)
         elif not entry.facts.complete:
             raise StateError(
                 Reason.STATE,
-                f"the upload of {entry.facts.name} is unfinished, so another signer's header cannot be checked",
+                f"the upload of {entry.facts.name} is unfinished, so the key in its header cannot be checked",
                 next_step=f"Finish the push, or run `keyquorum data remove {entry.facts.digest}`.",
             )
         else:

@@ -200,6 +200,9 @@ async def test_an_heirs_own_signature_does_not_pass_a_false_key(owners, tmp_path
         await alice.data_push(tmp_path / "c.kqs")
         with pytest.raises(KeyquorumError, match="not made with the key"):
             await alice.data_rewrap("d")
+        on_wire(monkeypatch, lambda _, x: type(x).__name__ == "StoredDataSet" and x.ClearField("complete"))
+        with pytest.raises(KeyquorumError, match="cannot be checked"):
+            await alice.data_rewrap("d")
 
 
 async def test_the_coordinator_cannot_invent_what_another_owners_name_means(owners, tmp_path, monkeypatch):
