@@ -387,18 +387,21 @@ class Listing:
 
     async def _withdraw_ids(self, report: Report, ids: Iterable[str], what: str, unlisted: str = "") -> None:
         """The services with the name ``unlisted`` end too, if they are in no list."""
-        ends = tuple(sorted(set(ids)))
-
-        async def under(identity: PublicIdentity, service: str = "") -> None:
-            for first in range(0, max(len(ends), bool(service)), MAX_LISTED):
-                some = ends[first : first + MAX_LISTED]
-                value = Withdrawal(owner=self._owner.name, identity=identity, ends=some, service=service)
-                await self._withdraw(report, replace(value, spares_listed=bool(service)), what)
-
+        ends = set(ids)
         # The own part waits for nothing from the coordinator.
-        _, inherited = await asyncio.gather(under(self._owner.identity.public, unlisted), self._inherited_for(report))
+        own = self._withdraw_under(report, self._owner.identity.public, ends, what, unlisted)
+        _, inherited = await asyncio.gather(own, self._inherited_for(report))
         for each in inherited:
-            await under(each)
+            await self._withdraw_under(report, each, ends, what)
+
+    async def _withdraw_under(
+        self, report: Report, identity: PublicIdentity, ids: set[str], what: str, unlisted: str = ""
+    ) -> None:
+        ends = tuple(sorted(ids))
+        for first in range(0, max(len(ends), bool(unlisted)), MAX_LISTED):
+            some = ends[first : first + MAX_LISTED]
+            value = Withdrawal(owner=self._owner.name, identity=identity, ends=some, service=unlisted)
+            await self._withdraw(report, replace(value, spares_listed=bool(unlisted)), what)
 
     async def _withdraw(self, report: Report, value: Withdrawal, what: str) -> None:
         content = await self._sign(value, int(self._session.clock()), "", 0)

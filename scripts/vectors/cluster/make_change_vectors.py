@@ -182,6 +182,7 @@ def main() -> None:
         ("a statement of another signer", stated, "alice", "invalid"),
         ("a statement with a kept change", keeping, signer, "current"),
         ("another question, about an inherited service", inherited, signer, "invalid"),
+        ("a statement while a custodian is leaving", replace(stated, leaving=1), signer, "current"),
     ):
         vectors.append({"name": name, "expect": expect, "envelope": b64(statement.sign(identity(by)))})
     write("changes", ABOUT, vectors, cluster_id=FIRST.digest, nonce=nonce, topic=tag)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import secrets
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from keyquorum.cluster.changes import Reading
 from keyquorum.cluster.heirs import givers, rivals
@@ -18,7 +19,15 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.legacy.revocation_lists import revoked
 
-__all__ = ["ServiceListing"]
+__all__ = ["ServiceListing", "Version"]
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """An id in the list of ``identity``. The list does not prove that it is the id of that identity's service."""
+
+    identity: PublicIdentity
+    id: str
 
 
 class ServiceListing(Listing):
@@ -71,9 +80,9 @@ class ServiceListing(Listing):
                 return True
         return False
 
-    async def versions(self, name: str) -> tuple[ListedService, ...]:
+    async def versions(self, name: str) -> tuple[Version, ...]:
         """Those of :meth:`services` that an update may follow: no identity of the owner has revoked them in any way."""
-        owner, own, found = self._owner.name, self._owner.identity.public, list[ListedService]()
+        owner, own, found = self._owner.name, self._owner.identity.public, list[Version]()
         for identity in (*await self._inherited(), own):
             holders, by_name = [own], list[Topic]()
             # Another identity could have revoked a service before it was inherited.
@@ -84,7 +93,7 @@ class ServiceListing(Listing):
             for version in await self._services_in(replace(self._services(name), identity=identity)):
                 by_id = [revoked(owner, version.id), *(ended(each, version.id) for each in holders)]
                 if not await self._has_any([*by_name, *by_id]):
-                    found.append(version)
+                    found.append(Version(identity, version.id))
         return tuple(found)
 
     async def _has_any(self, marks: Sequence[Topic]) -> bool:
@@ -123,12 +132,16 @@ class ServiceListing(Listing):
         if new_id not in listed or set(listed[: listed.index(new_id)]) != set(follows):
             raise has_ended(f"service {name}")
 
-    async def end_versions(self, name: str, ids: Collection[str], new_id: str) -> None:
+    async def end_versions(self, name: str, ids: Collection[str], new_id: str, seen: Collection[Version] = ()) -> None:
         """Withdraw ``ids``, and all versions that are inherited, in no list, or listed before the decided ``new_id``.
 
+        ``ids`` are those of verified manifests. ``seen`` is from :meth:`versions`, in case a stale quorum hides some.
         Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
         what, empty = f"the end of the earlier versions of service {name}", self._services(name)
-        ending = set(ids)
+        listed = defaultdict[PublicIdentity, set[str]](set)
+        for version in seen:
+            listed[version.identity].add(version.id)
+        ending = listed.pop(empty.identity, set()).union(ids)
 
         def change(value: ServiceValue, reading: Reading) -> ServiceValue | None:
             if value.after != reading.statements.newest(empty.cleared).means:
@@ -141,9 +154,12 @@ class ServiceListing(Listing):
                 ending |= await self._listed_before(empty, new_id)
             for identity in await self._inherited_for(report):
                 with report.attempt():
-                    ending |= (await self._newest(replace(empty, identity=identity))).ids
+                    listed[identity] |= (await self._newest(replace(empty, identity=identity))).ids
             # The coordinator could hide a version of release 0.2.
             await self._withdraw_ids(report, ending, what, name)
+            # A giver could list the ids of its heir's rights, or of another giver's. So these end only its own.
+            for identity, its_own in listed.items():
+                await self._withdraw_under(report, identity, its_own, what)
             with report.attempt():
                 await self._update(report, empty, change, what, [empty.cleared])
 

@@ -31,7 +31,7 @@ from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.services.folder import read_service
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.jobs.services.listing import ServiceListing, Version
 from keyquorum.jobs.services.record import EARLIER, ServiceRecord
 from keyquorum.jobs.submit import prepare
 from keyquorum.legacy.receipts import require_receipts
@@ -103,7 +103,8 @@ class ServiceMethods:
         listing = await ServiceListing.of(self._session)
         stored = [each for each in await self._stored() if each.name == name and each.state not in ("revoked", EARLIER)]
         # The coordinator could hide a version, so that its secrets stay in use.
-        follows = _predecessors(listing, name, stored, () if listing is None else await listing.versions(name))
+        versions = () if listing is None else await listing.versions(name)
+        follows = _predecessors(listing, name, stored, versions)
         # One custodian can mark the newest version as revoked. That must not bring back an earlier key or end date.
         listed = () if listing is None else await listing.services(name)
         usable = [each for each in stored if _ledger_id(each) in follows]
@@ -126,7 +127,7 @@ class ServiceMethods:
             for each in stored:
                 await self.service_revoke(each.id)
             return made
-        await listing.end_versions(name, follows.union(map(_ledger_id, stored)), _ledger_id(made))
+        await listing.end_versions(name, set(map(_ledger_id, stored)), _ledger_id(made), versions)
         for each in stored:
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return made
@@ -304,7 +305,7 @@ class ServiceMethods:
 
 
 def _predecessors(
-    listing: ServiceListing | None, name: str, stored: Sequence[ServiceRecord], listed: Sequence[ListedService]
+    listing: ServiceListing | None, name: str, stored: Sequence[ServiceRecord], listed: Sequence[Version]
 ) -> set[str]:
     """The ids of the versions that an update follows. Raises ``NOT_FOUND`` unless a stored one has not ended."""
     ids = {each.id for each in listed}

@@ -1,0 +1,44 @@
+"""A hostile giver lists ids that are not its own."""
+
+import time
+
+from keyquorum_core.changes.owners import ListedService, ServiceValue, ended
+from keyquorum_core.job.manifest import peek_manifest
+from keyquorum_core.job.service import revocation_id
+from tests.adversarial.coordinator.test_service_updates import TERMS, folder, owners
+from tests.adversarial.reports.test_false_stored_headers import (
+    connect,
+    older,
+    on_wire,
+    push,
+    scene,
+    with_bob,
+)
+from tests.support.scenes.changes import owners_change
+
+__all__ = ["folder", "older", "owners", "scene", "with_bob"]
+
+
+async def test_an_update_under_the_givers_name_spares_the_heirs_rights(owners, folder, monkeypatch, tmp_path):
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+    seen, dora = [], owners.new("dora")
+    async with connect(owners.scene) as alice:
+        await alice.service_create(folder, **TERMS)
+        with monkeypatch.context() as patch:  # only reads
+            on_wire(patch, lambda _, answer: seen.extend(getattr(answer, "services", ())))
+            (own,) = await alice.services()
+        await push(owners.scene, alice, tmp_path)
+        grant = await alice.grant_create("d", to="bob", until="1d")
+    service = peek_manifest(seen[0].manifest), bytes.fromhex(own.manifest_sha256)
+    listed = tuple(ListedService(x, int(time.time()) + 9999) for x in (revocation_id(service[1]), grant.id))
+    value = ServiceValue(owner="dora", identity=dora.identity.public, name="model", services=listed)
+    await owners.enter(owners_change(owners.committee, dora.identity, value))
+    await owners.transfer(dora, owners.alice)
+    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
+    async with connect(owners.scene) as heir:
+        await heir.service_create(folder, **TERMS)
+        assert owners.gate_serves(service)
+        await heir.service_update(folder)
+        mark = ended(owners.alice.identity.public, grant.id)
+        assert not (await heir._session.changes("owner").read([mark])).statements.newest(mark).digest
+    assert owners.gate_serves(service)
