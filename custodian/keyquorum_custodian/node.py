@@ -406,8 +406,10 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     notices = DataNotices(
         store,
         control,
-        withdrawn.current,
-        members=TeamMembers(reader.changes, owners, control, RequestIdentities(config.directory), withdrawn.current),
+        withdrawn,
+        members=TeamMembers(
+            reader.changes, owners, control, RequestIdentities(config.directory), withdrawn.require_signer
+        ),
         cluster=config.cluster,
         ledger_decides=bool(roster.cluster_id),
         me=config.id,

@@ -75,6 +75,12 @@ class Withdrawn:
         for listed in (last, *(each.value for each in self._bulletins.upcoming(REVOCATIONS))):
             listed.require_standing(target, subject)
 
+    def require_signer(self, fingerprint: str) -> None:
+        """For a change in the ledger, which is read only once, perhaps while the list has expired. Raises ``REVOKED``
+        and ``STALE``."""
+        self.require_unlisted("owner", fingerprint)
+        self._require_known()
+
     async def accept(self, envelope: bytes, work: Work = on_the_spot) -> tuple[Accepted[Revocations], tuple[str, ...]]:
         """Accept a revocations document. Any caller may deliver it, because operators signed it. ``work`` verifies it.
 

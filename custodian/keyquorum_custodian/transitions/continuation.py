@@ -8,14 +8,15 @@ No approval covers a change that this custodian knows to be decided.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final, NoReturn
 
 from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.leaves.types import Continuation
 from keyquorum_custodian.keystore.database import blob, number
@@ -165,13 +166,8 @@ class NewLog:
         return []
 
     def _compare_changes(self, earlier: Changes, missing: list[str]) -> list[str]:
-        problems = []
         # A custodian that is lost may have known that these were decided.
-        for digest in missing[:_NAMED]:
-            topic = name_of(earlier.content(digest)).topic
-            problems.append(f"it lacks a change of {f'{topic.kind} {topic.name}'.strip()}: {digest}")
-        if len(missing) > _NAMED:
-            problems.append(f"it lacks {len(missing) - _NAMED} more changes")
+        problems = _lacking({digest: name_of(earlier.content(digest)).topic for digest in missing})
         if missing:
             problems.append(
                 "the signers must repeat what it lacks. Otherwise their next change builds on the older value, and can"
@@ -213,6 +209,19 @@ class NewLog:
             self._keystore.change(_ACCEPT, self._changes.log)
         self._requests.withdraw()
         self.accepted = True
+
+
+def _lacking(missing: Mapping[str, Topic]) -> list[str]:
+    """Lines about the changes with these digests. Each kind of change is named."""
+    # The coordinator could hide the operators' changes behind those of an invented owner.
+    ordered, lines = sorted(missing.items(), key=lambda each: each[1].owner is not None), []
+    for digest, topic in ordered[:_NAMED]:
+        whose = f" (owner {topic.owner.fingerprint[:16]})" if topic.owner else ""
+        lines.append(f"it lacks a change of {f'{topic.kind} {topic.name}'.strip()}: {digest}{whose}")
+    if others := Counter(topic.kind for _, topic in ordered[_NAMED:]):
+        kinds = ", ".join(f"{count} of {kind}" for kind, count in others.items())
+        lines.append(f"it lacks {others.total()} more changes, so tell all owners and operators: {kinds}")
+    return lines
 
 
 _ADVICE: Final = (

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, Protocol
 
 from keyquorum_core.ceremony.plan import MAX_SKIPPED, CeremonyPlan
 from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, Kind, State
@@ -82,14 +82,22 @@ class RegisteredOwner:
         return "; ".join(found)
 
 
+class _Withdrawn(Protocol):
+    """What a notice needs of the custodian's revocations."""
+
+    def current(self) -> Revocations: ...
+
+    def require_signer(self, fingerprint: str) -> None: ...
+
+
 class DataNotices:
-    """Verifies and stores owners' notices; used from the keystore's thread. ``revocations`` returns those in force."""
+    """Verifies and stores owners' notices; used from the keystore's thread."""
 
     def __init__(
         self,
         keystore: Keystore,
         control: Control,
-        revocations: Callable[[], Revocations],
+        withdrawn: _Withdrawn,
         *,
         members: TeamMembers,
         cluster: str,
@@ -100,7 +108,7 @@ class DataNotices:
     ) -> None:
         self._keystore = keystore
         self._control = control
-        self._revocations = revocations
+        self._withdrawn = withdrawn
         self._members = members
         self._cluster = cluster
         self._ledger_decides = ledger_decides
@@ -121,11 +129,11 @@ class DataNotices:
         unverified, notice = read_notice(envelope)
         owner = self._control.identity(notice.owner)
         unverified.open(owner, DataNotice.NAME)
-        self._revocations().require_standing("owner", owner.fingerprint)
+        self._withdrawn.current().require_standing("owner", owner.fingerprint)
         notice.check_time(int(self._clock()))
         self._check_epoch(notice)
         with self._keystore.transaction():
-            self._store(notice)
+            self._store(notice, notice.owner)
             if notice.files:
                 self._check_quota(notice)  # a refusal undoes the transaction
         return sign_receipt(notice, self._me, self._identity)
@@ -150,14 +158,14 @@ class DataNotices:
                 self._members.was_member(person, entered, leaf)
                 and self._members.was_delegated(person, entered, leaf, entered_after)
             ):
-                self._store(replace(notice, owner=_apart(notice.owner, person.identity)), decided)
+                self._store(notice, _apart(notice.owner, person.identity), decided)
                 return
             if not self._is_owner(notice.owner, signer):
-                self._store(replace(notice, owner=_apart(notice.owner, signer)), decided)
+                self._store(notice, _apart(notice.owner, signer), decided)
                 return
             for each in (signer, *self._control.earlier(notice.owner)):
                 self._take_over(notice.key_id, notice.owner, _apart(notice.owner, each))
-            self._store(notice, decided)
+            self._store(notice, notice.owner, decided)
 
     def _take_over(self, key_id: str, owner: str, apart: str) -> None:
         """Give an owner what it, or an identity that it is the heir of, has kept while that was unknown here.
@@ -172,7 +180,7 @@ class DataNotices:
             # The ledger has no valid notice from after an identity's retirement.
             if self._control.has_held(name, identity):
                 return True
-            self._revocations().require_standing("owner", identity.fingerprint)
+            self._withdrawn.require_signer(identity.fingerprint)
             return self._control.awaits_file(name, identity) or self._control.identity(name) == identity
         except KeyquorumError:
             return False
@@ -208,18 +216,18 @@ class DataNotices:
             for row in self._keystore.ceremonies_of(notice.key_id, notice.epoch)
         )
 
-    def _store(self, notice: DataNotice, decided: bool = True) -> None:
-        where = notice.key_id, notice.owner, notice.epoch
+    def _store(self, notice: DataNotice, owner: str, decided: bool = True) -> None:
+        where = notice.key_id, owner, notice.epoch
         if notice.change == POSTPONE and self._ledger_decides:
             # As for a registration: an earlier withdrawal with a later date must not undo a confirmed postponement.
             self._keystore.change(_KEEP_UNTIL, *where, notice.number, notice.until, decided)
         elif notice.change == POSTPONE:
-            self._set(notice, ["until"], notice.until)
+            self._set(notice, owner, ["until"], notice.until)
         elif notice.change == REGISTER and self._ledger_decides:
             # Its signer was told that the epoch is kept. An earlier release with a later date must not undo that.
             self._keystore.change(_KEEP, *where, notice.number, json.dumps(notice.files))
         elif not notice.files:
-            self._set(notice, ["all"], 0)
+            self._set(notice, owner, ["all"], 0)
             self._keystore.change(
                 "DELETE FROM data_notices WHERE key_id = ? AND owner = ? AND epoch = ? AND length(subject) = 64"
                 " AND number < ? AND subject NOT LIKE ?",
@@ -229,26 +237,26 @@ class DataNotices:
             )
         else:
             # No one has a list of small ciphertexts, so "all files" does not mean them.
-            counts = notice.number >= self._cleared(notice)
-            self._set(notice, notice.files if counts else notice.slot_files, int(notice.change == REGISTER))
+            counts = notice.number >= self._cleared(notice, owner)
+            self._set(notice, owner, notice.files if counts else notice.slot_files, int(notice.change == REGISTER))
 
-    def _set(self, notice: DataNotice, subjects: Sequence[str], value: int) -> None:
+    def _set(self, notice: DataNotice, owner: str, subjects: Sequence[str], value: int) -> None:
         self._keystore.change(
             _SET,
             notice.key_id,
-            notice.owner,
+            owner,
             notice.epoch,
             notice.number,
             value,
             json.dumps(subjects),
         )
 
-    def _cleared(self, notice: DataNotice) -> int:
+    def _cleared(self, notice: DataNotice, owner: str) -> int:
         """The number of the latest notice that deregistered all files, or 0."""
         rows = self._keystore.select(
             "SELECT number FROM data_notices WHERE key_id = ? AND owner = ? AND epoch = ? AND subject = 'all'",
             notice.key_id,
-            notice.owner,
+            owner,
             notice.epoch,
         )
         return number(rows[0][0]) if rows else 0
@@ -268,7 +276,8 @@ class DataNotices:
 
 
 def _apart(owner: str, identity: PublicIdentity) -> str:
-    return f"{owner[:40]}-{identity.fingerprint[:16]}"
+    # No owner can have this name, and so release what is stored under it.
+    return f"{owner} ({identity.fingerprint})"
 
 
 def dependents(keystore: Keystore, key_id: str = "", epoch: int = 0) -> tuple[RegisteredOwner, ...]:

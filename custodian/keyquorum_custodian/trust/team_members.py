@@ -18,7 +18,6 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, MalformedError
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.holders import RequestIdentities
@@ -28,7 +27,7 @@ __all__ = ["TeamMembers"]
 
 
 class TeamMembers:
-    """Used from one thread. ``revocations`` returns those in force."""
+    """Used from one thread. ``require_signer`` raises an error for a fingerprint that may be revoked."""
 
     def __init__(
         self,
@@ -36,13 +35,13 @@ class TeamMembers:
         owners: Owners,
         control: Control,
         requests: RequestIdentities,
-        revocations: Callable[[], Revocations],
+        require_signer: Callable[[str], None],
     ) -> None:
         self._changes = changes
         self._owners = owners
         self._control = control
         self._requests = requests
-        self._revocations = revocations
+        self._require_signer = require_signer
 
     def was_member(self, person: Delegate, change: OwnerValue, leaf: int) -> bool:
         """Whether this person was a member when this change entered the ledger in this leaf. False if not known."""
@@ -81,7 +80,7 @@ class TeamMembers:
     def _was_revoked(self, person: Delegate, leaf: int) -> bool:
         """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""
         try:
-            self._revocations().require_standing("owner", person.identity.fingerprint)
+            self._require_signer(person.identity.fingerprint)
         except KeyquorumError:
             tag = revoked(person.identity.fingerprint).tag
             # The coordinator could enter the change just before a lost revocation is repeated.

@@ -43,7 +43,7 @@ def registers_while_unknown(scene):
     """As at a new custodian, which reads the ledger before it has the owners' files."""
     scene.remove("hospital")
     tell(scene, scene.hospital, REGISTER)
-    assert [owner for owner, _ in counted(scene)] == [f"hospital-{scene.hospital.identity.public.fingerprint[:16]}"]
+    assert [owner for owner, _ in counted(scene)] == [f"hospital ({scene.hospital.identity.public.fingerprint})"]
     scene.admit("hospital", identity=scene.hospital.identity)
 
 

@@ -60,7 +60,7 @@ class _Keeper(Custodian):
         self.disk.epoch = lambda *_: SimpleNamespace(state="retired")
         super().start()
         control = SimpleNamespace(has_held=lambda *_: True, earlier=lambda _: ())
-        unused = dict.fromkeys(("revocations", "members", "cluster", "me", "identity"))
+        unused = dict.fromkeys(("withdrawn", "members", "cluster", "me", "identity"))
         notices = DataNotices(self.disk, control, **unused, ledger_decides=True, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase
         seat = SimpleNamespace(changes=self.changes, keystore=self.disk, now=lambda: NOW)

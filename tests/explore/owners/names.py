@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import closing, suppress
 from itertools import count
 
-from keyquorum.data.listing import require_meant
+from keyquorum.data.meaning import require_meant
 from keyquorum_core.changes.owners import DataSetValue, ended, open_owners, removal_id, replaced
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError

@@ -104,7 +104,7 @@ def test_a_revoked_key_does_not_speak_for_its_owners_files(committee, monkeypatc
     monkeypatch.setattr(node.data_notices, "_revocations", lambda: revocations)
     refused(Reason.REVOKED, node.data_notices.keep, sign_notice(NOTICE, alice))
     node.data_notices.keep_entered(Notice(owner="alice", identity=alice.public, notice=NOTICE), 0)
-    assert [each.owner for each in dependents(node.keystore, "key-1")] == [f"alice-{alice.public.fingerprint[:16]}"]
+    assert [each.owner for each in dependents(node.keystore, "key-1")] == [f"alice ({alice.public.fingerprint})"]
 
 
 # -- lost operators ----------------------------------------------------------------------------------------------------
