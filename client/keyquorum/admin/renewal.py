@@ -6,6 +6,7 @@ renewal has come, so it can be interrupted at any step and continued later.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Final, Protocol
@@ -42,6 +43,7 @@ __all__ = [
     "uses_old_keys",
 ]
 
+_LOG = logging.getLogger("keyquorum")
 _YEAR: Final = 365 * 86400
 
 
@@ -122,6 +124,13 @@ def require_new(card: bytes, profile: Profile) -> None:
             expected=f"a card from after {utc(since.issued_at)} UTC",
             actual=f"{utc(found.issued_at)} UTC",
             next_step=step,
+        )
+    # A thief can sign a card with a new date.
+    if len({each.version for each in (profile.roster, *profile.earlier.values())}) < profile.roster.version:
+        _LOG.warning(
+            "warning: your profile lacks earlier rosters, so this card could have keys that were replaced. Compare its"
+            " fingerprint with the admin of %s.",
+            name,
         )
 
 
@@ -249,7 +258,9 @@ def _require_usual_dates(found: Roster, current: Roster, now: int) -> None:
     """The cosigner is shown only the custodian's keys. So the first signer must not be free to choose the dates."""
     earliest, latest = min(current.expires_at, now + _YEAR // 2), max(current.expires_at, now + _YEAR + MAX_AHEAD)
     # A roster that begins later or ends soon would stop the cluster. One that never ends would outlive stolen keys.
-    if found.issued_at > now + MAX_AHEAD or not earliest <= found.expires_at <= latest:
+    # With an early date, it would make old cards look new.
+    begins = current.issued_at - MAX_AHEAD <= found.issued_at <= now + MAX_AHEAD
+    if not begins or not earliest <= found.expires_at <= latest:
         raise RefusedError(
             Reason.ROSTER,
             "the roster that another operator made has unusual dates",

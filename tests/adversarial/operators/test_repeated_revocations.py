@@ -57,7 +57,7 @@ def test_an_entry_that_the_ledger_lacks_is_not_called_revoked(scene, monkeypatch
         roster = scene.plan(operators=scene.words("olga", "quinn"), **SAME)[0]
         scene.inbox("quinn").sign(scene.inbox("olga").propose(roster).digest)
         newest, held = stated(scene, monkeypatch)["revocations"], (second, ("olga", "per"))
-    monkeypatch.setattr("keyquorum.cli.operators.revoke.sys", Mock())
+    monkeypatch.setattr("keyquorum.cli.operators.unentered_lists.sys", Mock())
     monkeypatch.setattr("typer.confirm", Mock(side_effect=[True]))
     said = run(scene, monkeypatch, "quinn", newest, *held, "owner", ALICE)
     assert "revoked already" not in said

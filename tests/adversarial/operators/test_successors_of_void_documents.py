@@ -48,7 +48,7 @@ def revoke(scene, monkeypatch, held, answers=(), signers=("olga", "per")):
     client = Mock(revocations=lambda: asyncio.run(revocations.fetch(connection, profile)))
     monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
     if answers:
-        monkeypatch.setattr("keyquorum.cli.operators.revoke.sys", Mock())  # a terminal
+        monkeypatch.setattr("keyquorum.cli.operators.unentered_lists.sys", Mock())  # a terminal
         monkeypatch.setattr("typer.confirm", Mock(side_effect=answers))
     return scene.client("quinn", "revoke", "job", JOB, "--reason", "routine", "--unknown")
 

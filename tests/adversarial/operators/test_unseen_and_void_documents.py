@@ -86,7 +86,7 @@ def test_revoke_signs_a_void_lists_entries_only_after_a_yes(scene, monkeypatch, 
     void = hide(scene, first)
     assert ALICE in scene.client("quinn", "sign", void.digest)
     if answers:
-        monkeypatch.setattr("keyquorum.cli.operators.revoke.sys", Mock())  # a terminal
+        monkeypatch.setattr("keyquorum.cli.operators.unentered_lists.sys", Mock())  # a terminal
         monkeypatch.setattr("typer.confirm", Mock(side_effect=answers))
     said = revoke(scene, monkeypatch, real, real if holder == "board" else void)
     assert f"+ revoke owner {ALICE}" in said

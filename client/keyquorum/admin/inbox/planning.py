@@ -136,6 +136,9 @@ def _has_planned_dates(pending: Document, draft: Document, view: OperatorView) -
     """The file has no dates. Another operator could propose its content for a lifetime, or so that it never enters."""
     if pending in view.signed(pending.slot):
         return True
+    base = view.base(pending.slot)
+    if base and pending.issued_at < base.issued_at - MAX_AHEAD:  # it would make old cards look new
+        return False
     limited = isinstance(pending.content, Bulletin) and pending.content.last_moment
     return not limited and pending.expires_at <= draft.expires_at + EARLY + MAX_AHEAD
 

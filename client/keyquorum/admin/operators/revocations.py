@@ -133,10 +133,11 @@ def successor(
     lineage: Lineage = NO_LINEAGE,
     also: Sequence[str] = (),
     again: bool = False,
+    keep: Sequence[Revocation] = (),
 ) -> tuple[Bulletin, bytes]:
     """Make and sign the next version of the document. It revokes ``entry``, or lifts its revocation.
     ``also`` has more subjects of the same target, such as the other hardware of a machine. With ``again``, a
-    subject that is revoked already keeps its entry.
+    subject that is revoked already keeps its entry. ``keep`` has revocations from other lists of the signer.
 
     Raises :class:`StateError`: ``EXISTS`` if ``entry`` is revoked already, ``NOT_FOUND`` if there is no revocation to
     lift. Raises :class:`MalformedError` for an entry that custodians would refuse.
@@ -152,6 +153,10 @@ def successor(
             _keep_lifts(lineage.given, revoked, lifted)
         # The coordinator could have shown its signers an old list, whose lift was undone since.
         lifted = {name: each for name, each in lifted.items() if name not in revoked}
+    for each in keep:
+        if each.name not in lifted or lifted[each.name].at < each.at:
+            revoked.setdefault(each.name, each)
+            lifted.pop(each.name, None)
     # No one would cosign a list that keeps a date in the future. This operator's clock could be behind.
     latest = max([now, *(each.issued_at for each in (previous, lineage.given) if each is not None)])
     ahead = {name for name, each in (revoked | lifted).items() if each.at > latest + MAX_AHEAD}
@@ -246,6 +251,8 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
         stated = reading.statements.newest(_TOPIC)
     except UnavailableError:  # a revocation must be possible while custodians are away
         _LOG.warning("warning: no quorum of custodians says which list of revocations is the newest")
+        for target, subject in sorted(held.revocations.lifted):
+            _LOG.warning("warning: only the coordinator says that this lift is in force: %s %s", target, subject)
         return _stated(replace(held, lineage=Lineage(cluster_id, document)), reading.statements)
     if document is not None and document.digest == stated.digest:
         return _stated(replace(held, lineage=Lineage(cluster_id, document)), reading.statements)

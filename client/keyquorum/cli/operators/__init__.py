@@ -13,6 +13,7 @@
 - ``bulletin``: creates, renews and shows bulletins
 - ``policy``: checks, tests and signs policies
 - ``revoke``: revokes jobs, owners, workers and other subjects
+- ``unentered_lists``: what ``revoke`` does with signed lists that the ledger lacks
 - ``renew``: ``rekey``, which replaces a custodian's keys
 - ``drill``: rehearses failures
 - ``collateral``: fetches the vendors' certificates and lists

@@ -5,7 +5,6 @@ Custodians apply a revocation as soon as they receive it.
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -22,7 +21,6 @@ from keyquorum.cli.ui.durations import duration
 from keyquorum_core.errors import Reason, RefusedError, StateError
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.lineage import Lineage
     from keyquorum.admin.operators.revocations import HeldRevocations
     from keyquorum.cluster.profile import Profile
     from keyquorum_core.operators.bulletin import Bulletin
@@ -65,6 +63,10 @@ _SUBJECTS: Final = {
 _WITHHELD: Final = "If a lift was signed that the coordinator may withhold"
 _ONCE_SIGNED: Final = f"{_WITHHELD}, call the other operators: `keyquorum sign` has the same list again for them."
 _REPEAT: Final = f"The list is proposed already. {_WITHHELD}, repeat this command when the list is in force."
+_COMPLETE: Final = (
+    "It has enough signatures. If `keyquorum revoke list` does not show it soon, the coordinator withholds it: see"
+    " docs/guides/incidents/coordinator-compromise.md."
+)
 
 _Reason = Annotated[
     str, typer.Option(help="Reason for the change. It is public: other operators and those refused can read it.")
@@ -222,6 +224,14 @@ def show(
 def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_json: bool) -> None:
     from keyquorum.admin.operators.lineage import Lineage
     from keyquorum.admin.operators.revocations import open_revocations, successor
+    from keyquorum.cli.operators.unentered_lists import (
+        can_follow,
+        newest_held,
+        own_revocations,
+        review,
+        show_left_out,
+        unentered,
+    )
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum.cluster.profile import load_profile
     from keyquorum.cluster.report import in_words
@@ -247,24 +257,26 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
             note_unknown_origin(wish.base)
     me = found.principal("operator")
     present, waits = None, False
+    others: list[Bulletin] = []
     if wish.base is None and not wish.offline:
         with output.client_of(profile, passphrase_file) as client:
             present = client.revocations()
     subject, *also = _subjects(wish, found, present.document if present else previous, profile, passphrase_file)
     wish = replace(wish, subject=subject)
     if present is not None:
-        previous, lineage = _newest_held(present), present.lineage
+        previous, lineage = newest_held(present), present.lineage
         # A proposal that still waits is part of the next one, which would otherwise drop its entries.
         latest = inbox.latest("revocations") if inbox else None
         if latest and (previous is None or latest.version > previous.version):
             previous = replace(peek_bulletin(latest.envelope), signers=latest.signed_by(found.roster))
             waits = bool(inbox and inbox.item(latest.digest).missing)
             # A void list is no proposal, and must not keep its subjects from being revoked.
-            if waits or _follows(previous, lineage):
-                _end_if_proposed(wish, (subject, *also), present.in_ledger, Revocations.read(previous))
+            if waits or can_follow(previous, lineage):
+                _end_if_proposed(wish, (subject, *also), present.in_ledger, Revocations.read(previous), waits=waits)
         if previous is not None and lineage.cluster_id:
-            reviewed, lineage = _reviewed(previous, present, me.name, waits=waits, as_json=as_json)
+            reviewed, lineage = review(previous, present, me.name, waits=waits, as_json=as_json)
             previous, waits = reviewed, waits and reviewed is previous
+        others = unentered(present, inbox.view() if inbox else None, found.roster)
     ask = output.passphrase_source(passphrase_file)
     signers = [unlock(me.key_file, "operator", me.name, ask)]
     signers += [unlock(path, "operator", None, ask) for path in wish.keys]
@@ -280,6 +292,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         signers=[each.identity for each in signers],
         lineage=lineage,
         also=also,
+        keep=own_revocations(others, present, me.name) if present else (),
     )
     is_listed, already = False, None
     try:
@@ -293,6 +306,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         # The entry could be from a list that the ledger lacks.
         in_ledger = all(present.in_ledger.find(wish.target, each) for each in (subject, *also))
         is_listed, already = True, error if present.is_confirmed and in_ledger else None
+    if present is not None:
+        show_left_out(others, present, made, {(wish.target, each) for each in (subject, *also)})
     if inbox is not None:
         # A new proposal would supersede the one that the others are signing, and lose their signatures.
         # But they must not be called to sign a waiting lift as the same list again.
@@ -343,116 +358,9 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     _show_sent(before, held, as_json)
 
 
-def _newest_held(present: HeldRevocations) -> Bulletin | None:
-    """The list that the coordinator requires the next one to follow."""
-    from keyquorum.admin.inbox.items import MAX_SKIP
-    from keyquorum_core.joining.register import MAX_AHEAD
-    from keyquorum_core.revocations import Revocations
-
-    lapsed, version = present.lapsed, present.document.version if present.document else 0
-    if lapsed is None or lapsed.version < version:
-        return present.document
-    # Former operators could use up all versions.
-    if lapsed.version >= version + MAX_SKIP:
-        raise RefusedError(
-            Reason.BULLETIN,
-            f"the coordinator's {lapsed.name} is from earlier operators, and skips too many versions",
-            next_step="Run `keyquorum cluster apply` first. It makes a successor of the ledger's list.",
-        )
-    # A cancellation repeats an entry's date, and a lift with a future date would end later revocations.
-    entries = Revocations.read(lapsed)
-    dates = (each.at for each in (*entries.revoked.values(), *entries.lifted.values()))
-    if max(lapsed.issued_at, *dates, 0) > time.time() + MAX_AHEAD:
-        raise RefusedError(
-            Reason.NOT_YET_VALID,
-            f"the coordinator's {lapsed.name} is from earlier operators, and has a date in the future",
-            next_step="Run `keyquorum cluster apply` first. It makes a successor of the ledger's list.",
-        )
-    end = present.document.expires_at if present.document else 0
-    # They could also choose its end, predecessor and signers' names. So it always counts as void, and is reviewed.
-    return replace(lapsed, replaces=lapsed.digest, signers=(), expires_at=max(end, lapsed.issued_at + 1))
-
-
-def _follows(listed: Bulletin, lineage: Lineage) -> bool:
-    """Whether a list has the predecessor that the next one would name, and can still enter the ledger."""
-    from keyquorum.admin.operators.lineage import is_too_late
-
-    given = lineage.given
-    newest = given.digest if given and given.cluster_id else ""
-    return listed.replaces == newest and not is_too_late(listed)
-
-
-def _reviewed(
-    newest: Bulletin, present: HeldRevocations, operator: str, *, waits: bool, as_json: bool
-) -> tuple[Bulletin, Lineage]:
-    """The list that the next one is built on, and the next one's lineage. Shows the entries that the ledger lacks.
-
-    One operator could get a void list completed, so that this command brings its entries into force.
-    """
-    from keyquorum.admin.operators.lineage import on_its_way
-    from keyquorum_core.revocations import Revocations
-
-    lineage = present.lineage
-    follows = _follows(newest, lineage)
-    enters = follows and not waits and bool(newest.cluster_id) and on_its_way(newest, newest.replaces)
-    if enters:  # the other inboxes expect its successor
-        lineage = replace(lineage, given=newest)
-    # This operator has seen exactly this difference.
-    if follows and operator in newest.signers:
-        return newest, lineage
-    lacking = _lacking(present.in_ledger, Revocations.read(newest))
-    if not lacking:
-        return newest, lineage
-    show_changes(f"The ledger lacks these entries of {newest.name}", "", lacking, err=True)
-    # A successor is void until its predecessor is in the ledger, so it cannot bring these entries into force.
-    if lineage.given is newest:
-        output.note("That list is complete. Yours keeps its entries, and counts only after it has entered the ledger.")
-        return newest, lineage
-    if sys.stdin.isatty() and not as_json:
-        if typer.confirm("Sign these entries too?", err=True):
-            return newest, lineage
-        output.note("You can cancel them. That lifts these revocations, also where an admin has installed them.")
-        if typer.confirm("Cancel these entries?", err=True):
-            return _cancelled(newest, present), lineage
-    raise RefusedError(
-        Reason.APPROVAL,
-        f"nothing was signed, because {newest.name} has entries that the ledger lacks",
-        next_step="Run the command in a terminal and without --json. Then keep these entries, or cancel them.",
-    )
-
-
-def _cancelled(void: Bulletin, present: HeldRevocations) -> Bulletin:
-    """The ledger's entries under the version of a void list. That list's other revocations become lifts, because a
-    coordinator that holds it refuses a successor that only leaves them out."""
-    from keyquorum_core.revocations import Revocations
-
-    revoked, lifted = present.in_ledger.revoked, dict(present.in_ledger.lifted)
-    for name, entry in Revocations.read(void).revoked.items():
-        if name in revoked:
-            continue
-        if name not in lifted or lifted[name].at < entry.at:
-            lifted[name] = replace(entry, reason="never entered the ledger")
-    body = {
-        "revoked": [each.as_json() for _, each in sorted(revoked.items())],
-        "lifted": [each.as_json() for _, each in sorted(lifted.items())],
-    }
-    given = present.lineage.given
-    return replace(void, body=body, cluster_id=present.lineage.cluster_id, replaces=given.digest if given else "")
-
-
-def _lacking(in_force: Revocations, listed: Revocations) -> tuple[str, ...]:
-    """A line for each entry that is not in force in this form. Dates count: they decide whether a lift applies."""
-    from keyquorum_runtime.timestamps import moment
-
-    return tuple(
-        f"+ {verb} {each.target} {each.subject} since {moment(each.at)}: {each.reason!r}"
-        for verb, old, new in (("revoke", in_force.revoked, listed.revoked), ("lift", in_force.lifted, listed.lifted))
-        for name, each in sorted(new.items())
-        if old.get(name) != each
-    )
-
-
-def _end_if_proposed(wish: _Wish, subjects: Sequence[str], in_force: Revocations, proposed: Revocations) -> None:
+def _end_if_proposed(
+    wish: _Wish, subjects: Sequence[str], in_force: Revocations, proposed: Revocations, *, waits: bool
+) -> None:
     """Fails if the proposal has all that the command would do, and the list in force does not."""
     from keyquorum_core.revocations import Revocation
 
@@ -464,7 +372,7 @@ def _end_if_proposed(wish: _Wish, subjects: Sequence[str], in_force: Revocations
         raise StateError(
             Reason.NOT_FOUND if wish.lift else Reason.EXISTS,
             f"{'lifting ' * wish.lift}the revocation of this {wish.target} is proposed, but NOT IN FORCE YET",
-            next_step="Call the other operators: they must run `keyquorum sign`.",
+            next_step="Call the other operators: they must run `keyquorum sign`." if waits else _COMPLETE,
         )
 
 
