@@ -832,7 +832,7 @@ class AsyncMethods:
         return await self._storage.data_pull(name, out, connections=connections, progress=progress)
 
     async def data_sets(self) -> tuple[DataSet, ...]:
-        """Return the owner's stored data sets, by name."""
+        """Return the owner's stored data sets, by name. Warns of names that no quorum confirms."""
         return await self._storage.data_sets()
 
     async def data_set(self, name: str) -> DataSet:

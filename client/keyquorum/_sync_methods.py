@@ -778,7 +778,7 @@ class SyncMethods(ABC):
         return self._run(self._async.data_pull(name, out, connections=connections, progress=progress))
 
     def data_sets(self) -> tuple[DataSet, ...]:
-        """Return the owner's stored data sets, by name."""
+        """Return the owner's stored data sets, by name. Warns of names that no quorum confirms."""
         return self._run(self._async.data_sets())
 
     def data_set(self, name: str) -> DataSet:

@@ -14,6 +14,7 @@
 - ``push_pull``: uploads and downloads data sets
 - ``classifications``: asks whether the cluster knows a classification
 - ``listing``: the owner's changes in the ledger
+- ``meaning``: what a quorum states that a name means
 - ``notices``: tells the custodians which files depend on an epoch
 - ``file_ids``: under which ids a file is registered, and which of them it may end
 - ``key_requests``: signed requests to the custodians

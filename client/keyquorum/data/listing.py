@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, Self, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading
-from keyquorum.cluster.heirs import earlier_identities, givers, is_own, leads_to, rivals, steps_from
+from keyquorum.cluster.heirs import earlier_identities, givers, is_own, steps_from
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
+from keyquorum.data.meaning import data_set_in, means_another, no_data_set, require_same_key, require_undisputed
 from keyquorum_core.changes.agreement import Stated
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owner_value import PATIENCE
@@ -28,77 +28,21 @@ from keyquorum_core.changes.owners import (
     ended,
     granted,
     removal_id,
-    replaced,
 )
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.header import DataSetHeader, Description
+from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError
 
-__all__ = ["Listing", "has_ended", "ledger_report", "require_meant", "revocation_report", "with_entry"]
+__all__ = ["Listing", "has_ended", "ledger_report", "revocation_report", "with_entry"]
 
 _ATTEMPTS: Final = 12
 _WHEN_DECIDED: Final = "Repeat the command when the missing custodians are back. Until then, the rights may go on."
-_LOG = logging.getLogger("keyquorum")
 _Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue, Delegations)
 _Listed = TypeVar("_Listed", ListedGrant, ListedService, Delegation)
-
-
-async def require_meant(session: Session, header: DataSetHeader) -> None:
-    """Check with a quorum that this data set is the one that has its name now. The coordinator could send any data set
-    that ever had it. Raises ``DIGEST``, ``NOT_FOUND`` and ``NO_QUORUM``."""
-    changes, about = session.changes("owner"), header.description
-    if changes is None:
-        return
-    topic, name = Topic(DataSetValue.KIND, about.name, about.owner_identity), f"{about.owner}/{about.name}"
-    statements = (await changes.read([topic, UPGRADED])).statements
-    stated = statements.latest(topic)
-    if not stated.digest and statements.newest(UPGRADED).digest:
-        _LOG.warning(
-            "warning: only the coordinator says that %s means %s, because release 0.2 pushed it", name, header.digest
-        )
-    elif not stated.means:
-        raise _no_data_set(name)
-    elif stated.means != header.digest:
-        raise _another(name, stated.means, header)
-    me = await session.unlocked("owner")
-    if about.owner == me.name and about.owner_identity != me.owner_identity:
-        # A transfer could give the name back to a data set that another identity has replaced or removed.
-        await _require_undisputed(changes, about, header.digest, me.owner_identity)
-
-
-async def _require_undisputed(changes: Changes, about: Description, digest: str, heir: PublicIdentity) -> None:
-    """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
-    for other in await rivals(changes, about.owner, about.owner_identity, heir):
-        value = await _data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
-        if value is not None and value.owner == about.owner:
-            if value.digest:
-                raise _disputed(about, digest)
-        elif not await _may_have_removed(changes, about.name, digest, other):
-            continue
-        # A removal holds until that identity, or one of its heirs, signs for this data set.
-        own = await _data_set_in(changes, Topic(DataSetValue.KIND, about.name, about.owner_identity))
-        if own is None or own.signer is None or not await leads_to(changes, other, own.signer):
-            raise _disputed(about, digest)
-
-
-async def _may_have_removed(changes: Changes, name: str, digest: str, other: PublicIdentity) -> bool:
-    """Whether ``other`` can have taken the name from this data set, although its present value does not show that."""
-    # An heir has one topic for all owners' names. Only the mark outlasts its next push as another owner.
-    marks = replaced(other, name), ended(other, removal_id(digest))
-    topic = Topic(DataSetValue.KIND, name, other)
-    statements = (await changes.read([topic, *marks])).statements
-    # A continuation could leave out the push or the removal.
-    return any(map(statements.is_left_out, (topic, *marks))) or any(statements.newest(each).digest for each in marks)
-
-
-async def _data_set_in(changes: Changes, topic: Topic) -> DataSetValue | None:
-    reading = await changes.read([topic], contents=True)
-    stated = reading.statements.newest(topic)
-    return DataSetValue.of(reading.content(stated)) if stated.digest else None
 
 
 def revocation_report() -> Report:
@@ -131,7 +75,10 @@ class Listing:
         def change(value: DataSetValue, reading: Reading) -> DataSetValue | None:
             nonlocal was_used
             was_used |= bool(reading.statements.newest(value.topic).digest)
-            return None if value.digest == header.digest else replace(value, digest=header.digest, grants=())
+            if value.digest != header.digest:
+                return replace(value, digest=header.digest, key_id=header.key_id, grants=())
+            require_same_key(value, header)
+            return None
 
         sent, what = self._data_set(header), f"the name {header.description.name}"
         with ledger_report() as report:
@@ -154,7 +101,7 @@ class Listing:
             named = (await self._newest(sent)).digest
             # The value of another data set is signed again, and that would give a removed one its name back.
             if named not in ("", header.digest):
-                await _require_undisputed(self._changes, header.description, named, self._owner.owner_identity)
+                await require_undisputed(self._changes, header.description, named, self._owner.owner_identity)
         with ledger_report() as report:
             with report.attempt():
                 await self._update(report, sent, change, what, restricts=True)
@@ -213,12 +160,13 @@ class Listing:
 
         def change(value: DataSetValue, reading: Reading) -> DataSetValue:
             if reading.statements.newest(value.topic).digest and value.digest != header.digest:
-                raise _another(value.name, value.digest, header) if value.digest else _no_data_set(value.name)
+                raise means_another(value.name, value.digest, header) if value.digest else no_data_set(value.name)
             others = [each for each in self._in_date(value.grants) if each.id != new.id]
             # A hidden attempt may have ended some already.
             ending.extend(each.id for each in others if each.overlaps(new) and each.id not in ending)
             kept = [each for each in others if each.id not in ending]
-            return replace(value, digest=header.digest, grants=with_entry(kept, new, "grants"))
+            named = value if value.digest else replace(value, digest=header.digest, key_id=header.key_id)
+            return replace(named, grants=with_entry(kept, new, "grants"))
 
         with ledger_report() as report:
             # In a fork without this change, custodians would take such a grant for one of release 0.2.
@@ -234,10 +182,10 @@ class Listing:
             topic = Topic(DataSetValue.KIND, data, identity)
             if SHA256_HEX.fullmatch(data):
                 # The coordinator could deny that it has this data set. The change of this mark has its name.
-                if (listing := await _data_set_in(self._changes, granted(identity, data, to))) is None:
+                if (listing := await data_set_in(self._changes, granted(identity, data, to))) is None:
                     continue
                 topic = listing.topic
-            value = await _data_set_in(self._changes, topic)
+            value = await data_set_in(self._changes, topic)
             if listed := [each for each in self._in_date(value.grants if value else ()) if each.to == to]:
                 marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
                 found += [each for each in listed if not marks.newest(ended(identity, each.id)).digest]
@@ -425,7 +373,7 @@ def _for_other_name(before: OwnerValue, empty: _Value) -> _Value:
 
 
 def _removed(value: DataSetValue) -> DataSetValue:
-    return replace(value, digest="", grants=())
+    return replace(value, digest="", key_id="", grants=())
 
 
 def ledger_report() -> Report:
@@ -450,30 +398,3 @@ def with_entry(kept: list[_Listed], new: _Listed, what: str) -> tuple[_Listed, .
 def has_ended(what: str) -> RefusedError:
     message = f"{what} was revoked or replaced by another command"
     return RefusedError(Reason.REVOKED, message, next_step="Make a new one if you still need it.")
-
-
-def _no_data_set(name: str) -> StateError:
-    return StateError(
-        Reason.NOT_FOUND,
-        f"data set {name} was removed, or its push did not end",
-        next_step="Its owner must push it again, with `keyquorum data push`.",
-    )
-
-
-def _disputed(about: Description, digest: str) -> RefusedError:
-    return RefusedError(
-        Reason.DIGEST,
-        f"another identity of {about.owner} has used or removed the name {about.name}, so it was not passed on",
-        actual=digest,
-        next_step="Use the digest of the data set that you mean, or push that one again with `keyquorum data push`.",
-    )
-
-
-def _another(name: str, digest: str, header: DataSetHeader) -> RefusedError:
-    return RefusedError(
-        Reason.DIGEST,
-        f"the custodians know another data set as {name} than the coordinator sent",
-        expected=digest,
-        actual=header.digest,
-        next_step="Its owner must push the right one again. If this repeats, tell the coordinator's admin.",
-    )

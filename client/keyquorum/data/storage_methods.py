@@ -14,14 +14,16 @@ from keyquorum.cluster.heirs import is_own
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.file_ids import registered_ids, unmatched
-from keyquorum.data.listing import Listing, require_meant
+from keyquorum.data.listing import Listing
 from keyquorum.data.mailbox import publish_mailbox
+from keyquorum.data.meaning import require_listed_key, require_meant, warn_of_other_meanings
 from keyquorum.data.notices import notify
 from keyquorum.data.push_pull import pull, push, start_of_body
-from keyquorum.data.sealed.opening import open_header, rewrap_header
+from keyquorum.data.sealed.opening import rewrap_header
 from keyquorum.data.store import DataSet, Store
 from keyquorum.data.uses import require_unused, some_of
 from keyquorum_core.datasets.body import CommittedBody
+from keyquorum_core.datasets.header import Description
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
@@ -73,16 +75,21 @@ class StorageMethods:
         return await pull(Store(self._session), name, Path(out), connections=connections, progress=progress or silent)
 
     async def data_sets(self) -> tuple[DataSet, ...]:
-        """Return the owner's stored data sets, by name."""
+        """Return the owner's stored data sets, by name. Warns of names that no quorum confirms."""
+        found, named = list[DataSet](), list[Description]()
         async with aclosing(Store(self._session).entries()) as entries:
-            return tuple([each.facts async for each in entries])
+            async for each in entries:
+                found.append(each.facts)
+                if each.facts.complete and not each.facts.earlier_identity:
+                    named.append(each.header.description)
+        await warn_of_other_meanings(self._session, named)
+        return tuple(found)
 
     async def data_set(self, name: str) -> DataSet:
         """Return the owner's stored data set with this name or digest. Raises ``NOT_FOUND``."""
         entry = await Store(self._session).get(name)
-        # The ledger gives a data set its name when the upload is complete.
-        if entry.facts.complete and name == entry.facts.name:
-            await require_meant(self._session, entry.header)
+        if name == entry.facts.name:
+            await require_meant(self._session, entry.header, is_complete=entry.facts.complete)
         return entry.facts
 
     async def data_remove(self, name: str, *, force: bool = False, end_grants: bool = True) -> DataSet:
@@ -132,9 +139,11 @@ class StorageMethods:
         else:
             # A former member could sign a header with another key, so that the real header's epoch is given up.
             check_key = partial(CommittedBody, body=io.BytesIO(await start_of_body(store, entry.header)))
-            header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent, check_key)
-            if header is entry.header:
-                check_key(await open_header(self._session, header, progress or silent))
+            # It could also choose another of the cluster's keys, or a part that only a corrupt custodian opens.
+            await require_listed_key(self._session, entry.header)
+            header = await rewrap_header(
+                self._session, entry.header, to_epoch, progress or silent, check_key, renew=True
+            )
         return (await store.announce(header, rewrapped=True)).facts
 
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:

@@ -10,7 +10,8 @@ from typing import Final
 
 from keyquorum.cluster.heirs import is_own, order_deletion, require_own, require_owners_header
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import Listing, require_meant
+from keyquorum.data.listing import Listing
+from keyquorum.data.meaning import require_meant
 from keyquorum.data.notices import notify, track
 from keyquorum.data.sealed.granted import grant_to_decrypt
 from keyquorum_core.datasets.deletion import DATA_SET
@@ -34,7 +35,7 @@ _LOG = logging.getLogger("keyquorum")
 @dataclass(frozen=True, slots=True)
 class DataSet:
     """A stored data set. ``size`` counts bytes of ciphertext. ``complete`` and ``created_at`` (unix seconds) are what
-    the coordinator reports; the owner has signed the rest."""
+    the coordinator reports; the header's signer has signed the rest."""
 
     name: str
     digest: str
@@ -139,13 +140,16 @@ class Store:
             before = {(await self.get(header.digest)).header.epoch}
         except StateError:
             before = set()
-        answer = await self.connection.unary(self._stub.Announce, pb.AnnounceDataRequest(header=header.encoded))
-        entry = await self._stored(answer, header)
+        request = pb.AnnounceDataRequest(header=header.encoded, rewrapped=rewrapped)
+        entry = await self._stored(await self.connection.unary(self._stub.Announce, request), header)
         epoch = entry.header.epoch
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
         earlier = {each for each in before if each < epoch}
         if entry.header.encoded != header.encoded:
             is_checked = entry.header.signer in trusted
+            if rewrapped and not (is_checked and header.description.owner_identity == me.owner_identity):
+                message = f"the coordinator keeps another header of {entry.facts.name}, which was not checked"
+                raise StateError(Reason.STATE, message, next_step="Rewrap it again.")
         # A former member could have signed a newer header with a false key, or with a part that only a liar opens.
         kept = set() if is_checked else {header.epoch, *earlier} - {epoch}
         needed = {epoch, *kept} - confirmed

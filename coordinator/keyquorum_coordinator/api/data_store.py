@@ -72,7 +72,8 @@ class DataStoreService(rpc.DataStoreServicer):
         Layout(header.digest, about.body_size)  # checks the size
         await self._free_name(header)
         quota = self._config.max_data_gib_per_owner << 30
-        return await self._database.write(partial(catalogue.announce, header, quota, int(self._clock())))
+        announce = partial(catalogue.announce, header, quota, int(self._clock()), rewrapped=request.rewrapped)
+        return await self._database.write(announce)
 
     async def _free_name(self, header: DataSetHeader) -> None:
         """If an earlier identity of the owner has a data set with this name, that one keeps only its digest."""

@@ -36,8 +36,11 @@ _MAX_SETS: Final = 10_000  # of one owner
 _PAGE: Final = 64  # 16 MiB with the largest headers
 
 
-def announce(header: DataSetHeader, quota: int, now: int, session: Session) -> pb.StoredDataSet:
+def announce(
+    header: DataSetHeader, quota: int, now: int, session: Session, *, rewrapped: bool = False
+) -> pb.StoredDataSet:
     """Enter a data set, or replace its header by one of a later epoch. ``quota`` is in bytes for each owner.
+    A header that was ``rewrapped`` can have the same epoch.
 
     Raises ``EXISTS``, ``QUOTA``, ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
     about = header.description
@@ -50,7 +53,7 @@ def announce(header: DataSetHeader, quota: int, now: int, session: Session) -> p
             next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`. A running "
             "service gets new data by another name and `keyquorum service update`.",
         )
-    if row is not None and row.epoch >= header.epoch:
+    if row is not None and (row.epoch > header.epoch or (row.epoch == header.epoch and not rewrapped)):
         return _message(row)
     _check_epoch(session, header)
     if row is None:
@@ -63,7 +66,7 @@ def announce(header: DataSetHeader, quota: int, now: int, session: Session) -> p
             complete=False,
             created_at=now,
         )
-    else:
+    elif row.epoch < header.epoch:
         _keep_for_services(row, session)
     row.key_id, row.epoch, row.header = header.key_id, header.epoch, header.encoded
     session.add(row)

@@ -33,7 +33,7 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
@@ -166,6 +166,8 @@ class DataSetValue(OwnerValue):
     digest: Annotated[str, _DIGEST_OR_NONE]
     grants: Annotated[tuple[ListedGrant, ...], records(ListedGrant, MAX_LISTED)] = ()
     delegate: Annotated[Delegate | None, DELEGATE] = None
+    key_id: Annotated[str, optional(text(KEY_ID), "")] = ""
+    """The key of its headers, which ``digest`` does not cover."""
 
     @property
     def acting(self) -> Delegate | None:

@@ -79,7 +79,7 @@ def teams() -> list[Row]:
     again = owned(replace(team, delegations=(ended,)), replaces=name_of(emptied).digest)
     early = sign_bulletin(replace(peek_bulletin(again), issued_at=NOW - 60), [identity("alice")])
     grant = owners.ListedGrant("66" * 16, "carol", NOW, NOW + 60, "", ())
-    shared = replace(stored, name="shared", grants=(grant,))
+    shared = replace(stored, name="shared", grants=(grant,), key_id="demo")
     granting = owned(replace(shared, delegate=None))
     after = name_of(granting).digest
     longer = replace(shared, grants=(replace(grant, not_after=NOW + 61),))

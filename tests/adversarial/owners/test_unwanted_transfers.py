@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.cluster.heirs import require_own
-from keyquorum.data.listing import require_meant
+from keyquorum.data.meaning import require_meant
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
 from keyquorum_core.changes.agreement import Confirmation, Outcome

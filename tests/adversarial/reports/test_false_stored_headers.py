@@ -130,7 +130,7 @@ async def test_an_unfinished_upload_of_a_member_cannot_move(scene, tmp_path):
             await alice.data_rewrap(real.digest)
 
 
-async def test_a_header_that_needs_a_corrupt_custodian_ends_no_registration(scene, tmp_path, monkeypatch, caplog):
+async def test_a_header_that_needs_a_corrupt_custodian_is_replaced(scene, tmp_path, monkeypatch, caplog):
     async with connect(scene) as alice, bobs_profile(scene) as bob:
         await push(scene, alice, tmp_path)
         signer = await member(scene, alice, bob)
@@ -158,8 +158,7 @@ async def test_a_header_that_needs_a_corrupt_custodian_ends_no_registration(scen
             patch.setattr(DataSetHeader, "open_parts", open_parts)
             on_wire(patch, edit)
             assert (await alice.data_rewrap("d")).epoch == 2
-        assert "also keeps epoch 1" in warnings(caplog)[0]
-        assert all(kept(scene, 1))
+        assert (await find_data(alice._session, "d")).signer == real.signer
 
 
 async def test_a_grantee_pulls_no_strangers_header(scene, tmp_path, monkeypatch, caplog):

@@ -103,7 +103,9 @@ async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypa
     async def push(sealer, digest):
         about = SimpleNamespace(name="cohort", owner_identity=model.public(sealer))
         try:
-            await model.Client(cluster, "bob").listing.name(SimpleNamespace(digest=digest, description=about))
+            await model.Client(cluster, "bob").listing.name(
+                SimpleNamespace(digest=digest, description=about, key_id="demo")
+            )
         except KeyquorumError as error:
             return error.reason
 

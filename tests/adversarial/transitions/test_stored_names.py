@@ -145,7 +145,7 @@ async def test_a_delayed_rewrap_does_not_release_the_epoch_of_a_later_push(owner
 async def test_a_withheld_push_of_inherited_data_is_void_after_the_next_push(owners, monkeypatch, then):
     def header(keys, digest):
         about = SimpleNamespace(owner="dora", name="scans", owner_identity=keys.identity.public)
-        return SimpleNamespace(description=about, digest=digest)
+        return SimpleNamespace(description=about, digest=digest, key_id="demo")
 
     await owners.transfer(dora := owners.new("dora"), owners.alice)
     old, new = header(dora, "a" * 64), header(owners.alice, "b" * 64)

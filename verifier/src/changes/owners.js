@@ -65,7 +65,7 @@ function dataSet(change, state) {
     regions: is.sorted(is.region, 0, 64),
   });
   const shape = { name: is.keyId, digest: is.orEmpty(is.digest), grants: is.list(grant, 0, 1024) };
-  const { body, owner, signer } = ownerOf(change, state, shape, { delegable: true });
+  const { body, owner, signer } = ownerOf(change, state, shape, { delegable: true, more: { key_id: is.keyId } });
   const before = state.get("data-set", body.name, owner);
   if (body.delegate) {
     const allowed = delegation(state, body, owner);

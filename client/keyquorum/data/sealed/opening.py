@@ -132,13 +132,16 @@ async def rewrap_header(
     to_epoch: int | None,
     progress: ProgressCallback,
     check_key: Callable[[bytes], object] = lambda key: None,
+    *,
+    renew: bool = False,
 ) -> DataSetHeader:
     """A header of the same data set for a later epoch, by default the newest; or ``header`` if it has that epoch.
 
-    ``check_key`` gets the body's key in another thread, and can refuse it."""
+    ``check_key`` gets the body's key in another thread, and can refuse it. With ``renew``, the header is new
+    also for the same epoch."""
     target = await session.key(header.key_id, to_epoch)
     epoch = target.epoch
-    if epoch == header.epoch:
+    if epoch == header.epoch and not renew:
         return header
     if epoch < header.epoch:
         raise RefusedError(

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from keyquorum.cluster.heirs import require_own, require_owners_header
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import require_meant
+from keyquorum.data.meaning import require_meant
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader

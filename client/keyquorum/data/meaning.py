@@ -1,0 +1,178 @@
+"""What a quorum states that a data set's name means (docs/spec/changes.md)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_of
+from keyquorum.cluster.session import Session
+from keyquorum.data.uses import some_of
+from keyquorum_core.changes.owners import (
+    DataSetValue,
+    ended,
+    removal_id,
+    replaced,
+)
+from keyquorum_core.changes.statement import MAX_ASKED
+from keyquorum_core.changes.topics import UPGRADED, Topic
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.datasets.header import DataSetHeader, Description
+from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+
+__all__ = [
+    "data_set_in",
+    "means_another",
+    "no_data_set",
+    "require_listed_key",
+    "require_meant",
+    "require_same_key",
+    "require_undisputed",
+    "warn_of_other_meanings",
+]
+
+_LOG = logging.getLogger("keyquorum")
+
+
+async def require_meant(session: Session, header: DataSetHeader, *, is_complete: bool = True) -> None:
+    """Check with a quorum that this data set is the one that has its name now. The coordinator could send any data set
+    that ever had it. Until its upload ``is_complete``, the name may mean nothing.
+
+    Raises ``DIGEST``, ``NOT_FOUND`` and ``NO_QUORUM``."""
+    changes, about = session.changes("owner"), header.description
+    if changes is None:
+        return
+    topic, name = _topic(about), f"{about.owner}/{about.name}"
+    statements = (await changes.read([topic, UPGRADED])).statements
+    stated, me = statements.latest(topic), await session.unlocked("owner")
+    if not stated.means and not is_complete:
+        return
+    if not stated.digest and statements.newest(UPGRADED).digest:
+        await _require_never_listed(changes, about, header.digest, is_own=about.owner == me.name)
+        _LOG.warning(
+            "warning: only the coordinator says that %s means %s, because release 0.2 pushed it", name, header.digest
+        )
+    elif not stated.means:
+        raise no_data_set(name)
+    elif stated.means != header.digest:
+        raise means_another(name, stated.means, header)
+    if about.owner == me.name and about.owner_identity != me.owner_identity:
+        # A transfer could give the name back to a data set that another identity has replaced or removed.
+        await require_undisputed(changes, about, header.digest, me.owner_identity)
+
+
+async def warn_of_other_meanings(session: Session, shown: Sequence[Description]) -> None:
+    """Warn of the data sets in a list whose names a quorum does not confirm."""
+    if (changes := session.changes("owner")) is None:
+        return
+    doubted = list[str]()
+    for first in range(0, len(shown), MAX_ASKED):
+        some = [(each, _topic(each)) for each in shown[first : first + MAX_ASKED]]
+        try:
+            statements = (await changes.ask({topic for _, topic in some})).statements
+            doubted += [each.name for each, topic in some if statements.latest(topic).means != each.digest]
+        except UnavailableError:  # a list must be possible while custodians are away
+            doubted += [each.name for each, _ in some]
+    if doubted:
+        message = "warning: only the coordinator says what these names mean: %s. `keyquorum data show NAME` says why."
+        _LOG.warning(message, some_of(doubted))
+
+
+async def require_listed_key(session: Session, header: DataSetHeader) -> None:
+    """Raises ``UNKNOWN_KEY`` if the ledger has this data set under another key, and warns if it names no key."""
+    if (changes := session.changes("owner")) is None:
+        return
+    value = await data_set_in(changes, _topic(header.description))
+    if value is None or value.digest != header.digest or not value.key_id:
+        message = "warning: only the signer of its header says that %s belongs under key %s"
+        _LOG.warning(message, header.description.name, header.key_id)
+    else:
+        require_same_key(value, header)
+
+
+def require_same_key(value: DataSetValue, header: DataSetHeader) -> None:
+    """A data set keeps its key. Raises ``UNKNOWN_KEY``."""
+    if value.key_id not in ("", header.key_id):
+        message = f"this header of {value.name} is for another key than the ledger names"
+        step = "Use the file that was sealed. If the store has this header, tell the coordinator's admin."
+        raise RefusedError(Reason.UNKNOWN_KEY, message, expected=value.key_id, actual=header.key_id, next_step=step)
+
+
+def _topic(about: Description) -> Topic:
+    return Topic(DataSetValue.KIND, about.name, about.owner_identity)
+
+
+async def _require_never_listed(changes: Changes, about: Description, digest: str, *, is_own: bool) -> None:
+    """A former member could seal data under an identity that has never used this name, and call it release 0.2's."""
+    if not is_own:  # only the owner can read what its identities have listed
+        if await steps_of(changes, about.owner):
+            raise RefusedError(
+                Reason.DIGEST,
+                f"the name {about.owner} was transferred, and the ledger does not say what {about.name} means",
+                next_step="Use the data set's digest, or ask its owner to grant it again.",
+            )
+        return
+    for other in await earlier_identities(changes, about.owner):
+        topic = Topic(DataSetValue.KIND, about.name, other)
+        value = await data_set_in(changes, topic)
+        if (value and value.owner == about.owner) or (await changes.read([topic])).statements.is_left_out(topic):
+            raise _disputed(about, digest)
+
+
+async def require_undisputed(changes: Changes, about: Description, digest: str, heir: PublicIdentity) -> None:
+    """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
+    for other in await rivals(changes, about.owner, about.owner_identity, heir):
+        value = await data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
+        if value is not None and value.owner == about.owner:
+            if value.digest:
+                raise _disputed(about, digest)
+        elif not await _may_have_removed(changes, about.name, digest, other):
+            continue
+        # A removal holds until that identity, or one of its heirs, signs for this data set.
+        own = await data_set_in(changes, _topic(about))
+        if own is None or own.signer is None or not await leads_to(changes, other, own.signer):
+            raise _disputed(about, digest)
+
+
+async def _may_have_removed(changes: Changes, name: str, digest: str, other: PublicIdentity) -> bool:
+    """Whether ``other`` can have taken the name from this data set, although its present value does not show that."""
+    # An heir has one topic for all owners' names. Only the mark outlasts its next push as another owner.
+    marks = replaced(other, name), ended(other, removal_id(digest))
+    topic = Topic(DataSetValue.KIND, name, other)
+    statements = (await changes.read([topic, *marks])).statements
+    # A continuation could leave out the push or the removal.
+    return any(map(statements.is_left_out, (topic, *marks))) or any(statements.newest(each).digest for each in marks)
+
+
+async def data_set_in(changes: Changes, topic: Topic) -> DataSetValue | None:
+    reading = await changes.read([topic], contents=True)
+    stated = reading.statements.newest(topic)
+    return DataSetValue.of(reading.content(stated)) if stated.digest else None
+
+
+def no_data_set(name: str) -> StateError:
+    return StateError(
+        Reason.NOT_FOUND,
+        f"data set {name} was removed, or its push did not end",
+        next_step="Its owner must push it again, with `keyquorum data push`.",
+    )
+
+
+def _disputed(about: Description, digest: str) -> RefusedError:
+    return RefusedError(
+        Reason.DIGEST,
+        f"another identity of {about.owner} has used or removed the name {about.name}, so it was not passed on",
+        actual=digest,
+        next_step="Use the digest of the data set that you mean, or push that one again with `keyquorum data push`.",
+    )
+
+
+def means_another(name: str, digest: str, header: DataSetHeader) -> RefusedError:
+    return RefusedError(
+        Reason.DIGEST,
+        f"the custodians know another data set as {name} than the coordinator sent",
+        expected=digest,
+        actual=header.digest,
+        next_step="Its owner must push the right one again. If this repeats, tell the coordinator's admin.",
+    )

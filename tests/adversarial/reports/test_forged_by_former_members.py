@@ -1,0 +1,154 @@
+"""The coordinator shows a former member's header in every answer."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.progress import silent
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.sealing import Sealer, describe
+from keyquorum.data.store import Store
+from keyquorum.jobs.grants.named_data import find_data
+from keyquorum_core.changes.owners import DataSetValue
+from keyquorum_core.crypto.hpke import RecipientKey, suite_of
+from keyquorum_core.datasets.header import DataSetHeader, make_header
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
+from tests.adversarial.coordinator.test_service_updates import owners
+from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
+from tests.adversarial.reports.test_after_growth import on_wire
+from tests.adversarial.reports.test_earlier_quorums import push
+from tests.adversarial.reports.test_false_stored_headers import kept, member, show, warnings
+from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
+from tests.support.scenes.changes import owners_change
+
+__all__ = ["older", "owners", "scene", "with_bob"]
+
+
+async def forge(alice, signer, folder):
+    to, me = await alice.key_export("key-1"), await alice._session.unlocked("owner")  # only public parts are used
+    (folder / "false").write_text("forged")
+    return Sealer(describe(to, me, "d", "personal", ""), to, signer, silent).seal(folder / "false", folder / "f.kqs")
+
+
+def everywhere(patch, header, complete=True):
+    def edit(request, answer):
+        if type(request).__name__ == "FindDataRequest":
+            answer.header = header.encoded
+        for each in getattr(answer, "data_sets", [answer]):
+            if type(each).__name__ == "StoredDataSet":
+                each.header, each.complete = header.encoded, complete
+
+    on_wire(patch, edit)
+    inner = Connection.unary
+
+    async def unary(self, method, request, **options):
+        kind = type(request).__name__
+        if kind in ("DataSetName", "FindDataRequest"):
+            return StoredDataSet(header=header.encoded, complete=complete)
+        return None if kind == "AddGrantRequest" else await inner(self, method, request, **options)
+
+    patch.setattr(Connection, "unary", unary)
+
+
+async def test_list_and_show_confirm_names(scene, tmp_path, monkeypatch, caplog):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        signer = await member(scene, alice, bob)
+        await push(scene, alice, tmp_path)
+        false = await forge(alice, signer, tmp_path)
+        caplog.clear()
+        await alice.data_sets()
+        assert not warnings(caplog)
+        with monkeypatch.context() as patch:
+            everywhere(patch, false)
+            await alice.data_sets()
+            assert "what these names mean: d." in warnings(caplog)[0]
+            for call in (alice.data_set, alice.data_rewrap, lambda x: find_data(alice._session, x)):
+                with pytest.raises(KeyquorumError, match="another data set"):
+                    await call("d")
+            with pytest.raises(KeyquorumError, match="another data set"):
+                await alice.grant_create(false.digest, to="bob", until="1d")
+        everywhere(monkeypatch, false, complete=False)
+        with pytest.raises(KeyquorumError, match="another data set"):
+            await alice.data_set("d")
+
+
+async def test_a_rewrap_makes_new_parts_within_one_epoch(scene, tmp_path, monkeypatch, caplog):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await push(scene, alice, tmp_path)
+        signer, real = await member(scene, alice, bob), read_sealed(tmp_path / "d.kqs")
+        key = await open_header(alice._session, real, silent)  # kept from the time as a member
+        await alice.key_rotate("key-1")
+        to = await alice.key_export("key-1")
+        own = RecipientKey.generate(suite_of(to.publics[0]))
+        bad = SimpleNamespace(key_id=to.key_id, epoch=2, publics=[own.public, *to.publics[1:]])
+        false, honest = make_header(real.description, key, bad, signer), DataSetHeader.open_parts
+
+        def open_parts(self, keys):
+            return honest(self, {**keys, 0: own} if self.encoded == false.encoded and set(keys) == {0, 1} else keys)
+
+        caplog.clear()
+        with monkeypatch.context() as patch:
+            patch.setattr(DataSetHeader, "open_parts", open_parts)
+            show(patch, false)
+            with pytest.raises(KeyquorumError, match="keeps another header"):
+                await alice.data_rewrap("d")
+        assert all(kept(scene, 1))
+        stored = await find_data(alice._session, "d")
+        assert (stored.epoch, stored.signer) == (2, real.signer)
+        assert await open_header(alice._session, stored, silent) == key
+
+
+async def test_a_rewrap_stays_with_the_key_in_the_ledger(scene, tmp_path, monkeypatch, caplog):
+
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await push(scene, alice, tmp_path)
+        signer, real = await member(scene, alice, bob), read_sealed(tmp_path / "d.kqs")
+        key = await open_header(alice._session, real, silent)
+        await alice.key_create("key-2")
+        false = make_header(real.description, key, await alice.key_export("key-2"), signer)
+        await alice.key_rotate("key-1")
+        await alice.key_rotate("key-2")
+        show(monkeypatch, false)
+        for name in ("d", real.digest):
+            with pytest.raises(KeyquorumError, match="for another key"):
+                await alice.data_rewrap(name, to_epoch=2)
+
+
+async def test_an_inherited_name_does_not_pass_as_one_of_an_older_release(owners, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+    old, scene = owners.new("alice"), owners.scene
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        to = await alice.key_export("key-1")
+        (tmp_path / "p").write_text("x")
+        real = Sealer(describe(to, old, "d", "personal", ""), to, old.identity, silent).seal(
+            tmp_path / "p", tmp_path / "d.kqs"
+        )
+        value = DataSetValue(owner="alice", identity=old.identity.public, name="d", digest=real.digest)
+        await owners.enter(owners_change(owners.committee, old.identity, value))  # a push after the upgrade
+        await owners.transfer(old, owners.alice)
+        false = await forge(alice, await member(scene, alice, bob), tmp_path)
+        caplog.clear()
+        with monkeypatch.context() as patch:
+            everywhere(patch, real)
+            assert (await find_data(alice._session, "d")).digest == real.digest
+        assert not warnings(caplog)
+        everywhere(monkeypatch, false)
+        for client in (alice, bob):
+            with pytest.raises(KeyquorumError, match="not passed on" if client is alice else "was transferred"):
+                await find_data(client._session, "alice/d")
+
+
+async def test_the_store_takes_a_rewrapped_header_of_the_same_epoch(scene, tmp_path):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await push(scene, alice, tmp_path)
+        signer, real = await member(scene, alice, bob, removed=False), read_sealed(tmp_path / "d.kqs")
+        key = await open_header(alice._session, real, silent)
+        await alice.key_rotate("key-1")
+        await Store(alice._session).announce(
+            make_header(real.description, key, await alice.key_export("key-1"), signer)
+        )
+        await alice.data_rewrap("d")
+        assert (await find_data(alice._session, "d")).signer == real.signer
