@@ -53,7 +53,7 @@ def _destroyed(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
     count = len(plan.quorum.indices_of(seat.me)) if row is not None and seat.me in plan.quorum.ids else 0
     state = row.state if row is not None else "not held here"
     # The coordinator could invent so many owners that the admin's command cannot read this request.
-    owners = dependents(seat.keystore, plan.key_id, plan.epoch)
+    owners = sorted(dependents(seat.keystore, plan.key_id, plan.epoch), key=lambda each: not each.is_known)
     shown = [*owners[:_MAX_OWNERS], f"{len(owners) - _MAX_OWNERS} more owners"] if owners[_MAX_OWNERS:] else owners
     return [
         f"- key {plan.key_id} epoch {plan.epoch}: {state}, certificate {plan.certificate}",

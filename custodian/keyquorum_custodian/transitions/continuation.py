@@ -214,7 +214,8 @@ class NewLog:
 def _lacking(missing: Mapping[str, Topic]) -> list[str]:
     """Lines about the changes with these digests. Each kind of change is named."""
     # The coordinator could hide the operators' changes behind those of an invented owner.
-    ordered, lines = sorted(missing.items(), key=lambda each: each[1].owner is not None), []
+    counts, lines = Counter(each.kind for each in missing.values()), []
+    ordered = sorted(missing.items(), key=lambda each: (each[1].owner is not None, counts[each[1].kind]))
     for digest, topic in ordered[:_NAMED]:
         whose = f" (owner {topic.owner.fingerprint[:16]})" if topic.owner else ""
         lines.append(f"it lacks a change of {f'{topic.kind} {topic.name}'.strip()}: {digest}{whose}")

@@ -17,7 +17,15 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.job.data_notice import LONGEST_POSTPONEMENT, MAX_FILES, POSTPONE, REGISTER, SLOTS_PREFIX, DataNotice
+from keyquorum_core.job.data_notice import (
+    DEREGISTER,
+    LONGEST_POSTPONEMENT,
+    MAX_FILES,
+    POSTPONE,
+    REGISTER,
+    SLOTS_PREFIX,
+    DataNotice,
+)
 from keyquorum_core.legacy.signed_notices import read_notice, sign_receipt
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import Revocations
@@ -57,6 +65,10 @@ _KEEP_UNTIL: Final = (
     " ON CONFLICT DO UPDATE SET number = max(excluded.number, data_notices.number), value = excluded.value"
     " WHERE excluded.value > data_notices.value OR (? AND excluded.number > data_notices.number)"
 )
+_END_UNDECIDED: Final = (
+    "DELETE FROM data_notices WHERE key_id = ? AND owner = ? AND epoch = ? AND subject GLOB 'until *'"
+    " AND (number, value) <= (?, ?)"
+)
 _TAKE_OVER: Final = (
     "INSERT INTO data_notices SELECT key_id, ?, epoch, subject, number, value FROM data_notices"
     " WHERE key_id = ? AND owner = ? AND value > 0"
@@ -74,6 +86,11 @@ class RegisteredOwner:
     owner: str
     files: int
     keep_until: int
+
+    @property
+    def is_known(self) -> bool:
+        """Whether this custodian knew the signer as that owner."""
+        return not self.owner.endswith(")")
 
     def __str__(self) -> str:
         found = [f"{self.files} file{'s' if self.files != 1 else ''} of {self.owner}"] if self.files else []
@@ -142,8 +159,8 @@ class DataNotices:
         """Store the notice in this leaf of the ledger, which came after the unix time ``entered_after``. Until it is
         ``decided``, it can only keep the epoch longer.
 
-        One whose signer this custodian does not know as that owner or as a member counts under a name of its own. So it
-        can keep an epoch, but cannot release what the owner has registered. Raises ``STORAGE``.
+        So can one from a former member or a revoked owner. One whose signer this custodian does not know as that owner
+        counts under a name of its own, so it cannot release what the owner has registered. Raises ``STORAGE``.
         """
         # A date in the future would make all later notices lose.
         latest = max(1, min(entered.notice.number, 1000 * (int(self._clock()) + PLAN_SKEW)))
@@ -152,20 +169,21 @@ class DataNotices:
         # An heir that has lost the name could still sign for the retired identity, and release the next owner's files.
         signer = entered.signer or entered.identity
         person = None if notice.change == REGISTER else entered.delegate
+        # A person whom the operators have removed is still in the team's list, and could have its epoch erased.
+        may_release = person is None or (
+            self._members.was_member(person, entered, leaf)
+            and self._members.was_delegated(person, entered, leaf, entered_after)
+        )
         with self._keystore.transaction():
-            # A person whom the operators have removed is still in the team's list, and could have its epoch erased.
-            if person is not None and not (
-                self._members.was_member(person, entered, leaf)
-                and self._members.was_delegated(person, entered, leaf, entered_after)
-            ):
-                self._store(notice, _apart(notice.owner, person.identity), decided)
-                return
-            if not self._is_owner(notice.owner, signer):
-                self._store(notice, _apart(notice.owner, signer), decided)
-                return
-            for each in (signer, *self._control.earlier(notice.owner)):
-                self._take_over(notice.key_id, notice.owner, _apart(notice.owner, each))
-            self._store(notice, notice.owner, decided)
+            if self._is_owner(name := notice.owner, signer):
+                for each in (signer, *self._control.earlier(name)):
+                    self._take_over(notice.key_id, name, _apart(name, each))
+            else:
+                name = _apart(name, signer)
+                # A thief could release what the owner has kept before this custodian knew it.
+                may_release = may_release and not self._members.was_revoked(signer, leaf, if_unknown=False)
+            if may_release or notice.change != DEREGISTER:
+                self._store(notice, name, decided and may_release)
 
     def _take_over(self, key_id: str, owner: str, apart: str) -> None:
         """Give an owner what it, or an identity that it is the heir of, has kept while that was unknown here.
@@ -221,6 +239,11 @@ class DataNotices:
         if notice.change == POSTPONE and self._ledger_decides:
             # As for a registration: an earlier withdrawal with a later date must not undo a confirmed postponement.
             self._keystore.change(_KEEP_UNTIL, *where, notice.number, notice.until, decided)
+            if decided:
+                self._keystore.change(_END_UNDECIDED, *where, notice.number, notice.until)
+            elif notice.until:
+                # A continuation could leave it out, and take an earlier withdrawal of the stored date.
+                self._set(notice, owner, [f"until {notice.number}"], notice.until)
         elif notice.change == POSTPONE:
             self._set(notice, owner, ["until"], notice.until)
         elif notice.change == REGISTER and self._ledger_decides:
@@ -288,7 +311,7 @@ def dependents(keystore: Keystore, key_id: str = "", epoch: int = 0) -> tuple[Re
         where, values = "(key_id, epoch) IN (SELECT key_id, epoch FROM epochs WHERE state = 'retired')", ()
     columns = (
         "key_id, epoch, owner, sum(length(subject) = 64 AND value = 1) AS files,"
-        " max(CASE subject WHEN 'until' THEN value ELSE 0 END) AS until"
+        " max(CASE WHEN subject GLOB 'until*' THEN value ELSE 0 END) AS until"
     )
     group = "GROUP BY key_id, epoch, owner HAVING files > 0 OR until > 0 ORDER BY key_id, epoch, owner"
     rows = keystore.select(f"SELECT {columns} FROM data_notices WHERE {where} {group}", *values)  # noqa: S608

@@ -14,8 +14,9 @@ from keyquorum_core.changes.standing import first_named, renamed, revoked
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import SHA256_HEX
-from keyquorum_core.errors import KeyquorumError, MalformedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ledger.changes import Changes
@@ -45,7 +46,7 @@ class TeamMembers:
 
     def was_member(self, person: Delegate, change: OwnerValue, leaf: int) -> bool:
         """Whether this person was a member when this change entered the ledger in this leaf. False if not known."""
-        if self._was_revoked(person, leaf):
+        if self.was_revoked(person.identity, leaf):
             return False
         tag = Topic(MEMBERS).tag
         in_force = self._changes.at(tag, leaf)
@@ -77,12 +78,14 @@ class TeamMembers:
             return False
         return all(Delegations.of(each.content).find(person.name) == found for each in self._changes.kept(tag, leaf))
 
-    def _was_revoked(self, person: Delegate, leaf: int) -> bool:
+    def was_revoked(self, signer: PublicIdentity, leaf: int, *, if_unknown: bool = True) -> bool:
         """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""
         try:
-            self._require_signer(person.identity.fingerprint)
-        except KeyquorumError:
-            tag = revoked(person.identity.fingerprint).tag
+            self._require_signer(signer.fingerprint)
+        except KeyquorumError as error:
+            if error.reason is not Reason.REVOKED and not if_unknown:
+                return False
+            tag = revoked(signer.fingerprint).tag
             # The coordinator could enter the change just before a lost revocation is repeated.
             return self._changes.after(tag, leaf) is None or bool(self._changes.kept(tag, leaf))
         return False

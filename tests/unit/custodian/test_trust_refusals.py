@@ -101,10 +101,15 @@ def test_a_revoked_key_does_not_speak_for_its_owners_files(committee, monkeypatc
     node, alice = committee.open("ch-1"), committee.owner.identity
     entry = {"target": "owner", "subject": alice.public.fingerprint, "reason": "stolen", "at": 1}
     revocations = Revocations.read(Bulletin("demo", REVOCATIONS.name, 1, 1, 2, {"revoked": [entry], "lifted": []}))
-    monkeypatch.setattr(node.data_notices, "_revocations", lambda: revocations)
+    withdrawn = node.data_notices._withdrawn
+    monkeypatch.setattr(withdrawn, "current", lambda: revocations)
+    monkeypatch.setattr(withdrawn, "require_unlisted", revocations.require_standing)
     refused(Reason.REVOKED, node.data_notices.keep, sign_notice(NOTICE, alice))
     node.data_notices.keep_entered(Notice(owner="alice", identity=alice.public, notice=NOTICE), 0)
     assert [each.owner for each in dependents(node.keystore, "key-1")] == [f"alice ({alice.public.fingerprint})"]
+    release = replace(NOTICE, change="deregister", number=NOTICE.number + 1)
+    node.data_notices.keep_entered(Notice(owner="alice", identity=alice.public, notice=release), 1)
+    assert [each.files for each in dependents(node.keystore, "key-1")] == [1]
 
 
 # -- lost operators ----------------------------------------------------------------------------------------------------
