@@ -12,7 +12,14 @@ from keyquorum.cluster.changes import Changes, Reading
 from keyquorum.cluster.heirs import earlier_identities, givers, is_own, steps_from
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
-from keyquorum.data.meaning import data_set_in, means_another, no_data_set, require_same_key, require_undisputed
+from keyquorum.data.meaning import (
+    data_set_in,
+    is_trusted,
+    means_another,
+    no_data_set,
+    require_same_key,
+    require_undisputed,
+)
 from keyquorum_core.changes.agreement import Stated
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owner_value import PATIENCE
@@ -165,8 +172,8 @@ class Listing:
             # A hidden attempt may have ended some already.
             ending.extend(each.id for each in others if each.overlaps(new) and each.id not in ending)
             kept = [each for each in others if each.id not in ending]
-            named = value if value.digest else replace(value, digest=header.digest, key_id=header.key_id)
-            return replace(named, grants=with_entry(kept, new, "grants"))
+            key_id = header.key_id if not value.digest and is_trusted(header, self._owner) else value.key_id
+            return replace(value, digest=header.digest, key_id=key_id, grants=with_entry(kept, new, "grants"))
 
         with ledger_report() as report:
             # In a fork without this change, custodians would take such a grant for one of release 0.2.

@@ -17,12 +17,14 @@ from keyquorum_core.changes.owners import (
 )
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import UPGRADED, Topic
+from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 
 __all__ = [
     "data_set_in",
+    "is_trusted",
     "means_another",
     "no_data_set",
     "require_listed_key",
@@ -49,7 +51,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     if not stated.means and not is_complete:
         return
     if not stated.digest and statements.newest(UPGRADED).digest:
-        await _require_never_listed(changes, about, header.digest, is_own=about.owner == me.name)
+        await _require_never_listed(changes, about, header.digest, me)
         _LOG.warning(
             "warning: only the coordinator says that %s means %s, because release 0.2 pushed it", name, header.digest
         )
@@ -80,15 +82,24 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
 
 
 async def require_listed_key(session: Session, header: DataSetHeader) -> None:
-    """Raises ``UNKNOWN_KEY`` if the ledger has this data set under another key, and warns if it names no key."""
+    """Raises ``UNKNOWN_KEY`` if the ledger has this data set under another key.
+
+    Warns if only another signer names it."""
     if (changes := session.changes("owner")) is None:
         return
     value = await data_set_in(changes, _topic(header.description))
-    if value is None or value.digest != header.digest or not value.key_id:
+    if value is not None and value.digest == header.digest and value.key_id:
+        require_same_key(value, header)
+    elif not is_trusted(header, await session.unlocked("owner")):
         message = "warning: only the signer of its header says that %s belongs under key %s"
         _LOG.warning(message, header.description.name, header.key_id)
-    else:
-        require_same_key(value, header)
+
+
+def is_trusted(header: DataSetHeader, me: LoadedKeys) -> bool:
+    """Whether the caller or its team has made this header. A former member or a retired key can sign a false one."""
+    # An heir's push signs a retired identity's header again, so that signature says nothing.
+    is_inherited = header.description.owner_identity != me.owner_identity
+    return header.signer in (me.identity.public, me.owner_identity) and not is_inherited
 
 
 def require_same_key(value: DataSetValue, header: DataSetHeader) -> None:
@@ -103,9 +114,9 @@ def _topic(about: Description) -> Topic:
     return Topic(DataSetValue.KIND, about.name, about.owner_identity)
 
 
-async def _require_never_listed(changes: Changes, about: Description, digest: str, *, is_own: bool) -> None:
-    """A former member could seal data under an identity that has never used this name, and call it release 0.2's."""
-    if not is_own:  # only the owner can read what its identities have listed
+async def _require_never_listed(changes: Changes, about: Description, digest: str, me: LoadedKeys) -> None:
+    """A former member or a retired key could seal data under an identity that has never used this name."""
+    if about.owner != me.name:  # only the owner can read what its identities have listed
         if await steps_of(changes, about.owner):
             raise RefusedError(
                 Reason.DIGEST,
@@ -113,10 +124,9 @@ async def _require_never_listed(changes: Changes, about: Description, digest: st
                 next_step="Use the data set's digest, or ask its owner to grant it again.",
             )
         return
-    for other in await earlier_identities(changes, about.owner):
-        topic = Topic(DataSetValue.KIND, about.name, other)
-        value = await data_set_in(changes, topic)
-        if (value and value.owner == about.owner) or (await changes.read([topic])).statements.is_left_out(topic):
+    for other in {me.owner_identity, *await earlier_identities(changes, about.owner)} - {about.owner_identity}:
+        value = await data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
+        if (value and value.owner == about.owner) or await _may_have_removed(changes, about.name, digest, other):
             raise _disputed(about, digest)
 
 

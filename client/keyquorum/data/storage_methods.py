@@ -16,7 +16,7 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.file_ids import registered_ids, unmatched
 from keyquorum.data.listing import Listing
 from keyquorum.data.mailbox import publish_mailbox
-from keyquorum.data.meaning import require_listed_key, require_meant, warn_of_other_meanings
+from keyquorum.data.meaning import is_trusted, require_listed_key, require_meant, warn_of_other_meanings
 from keyquorum.data.notices import notify
 from keyquorum.data.push_pull import pull, push, start_of_body
 from keyquorum.data.sealed.opening import rewrap_header
@@ -125,10 +125,8 @@ class StorageMethods:
         # The coordinator could send a removed data set, and leave the present one under a stolen epoch.
         if name == entry.facts.name:
             await require_meant(self._session, entry.header)
-        me = await self._session.unlocked("owner")
-        # An heir's push signs a retired identity's header again, so that signature says nothing about the key.
-        is_inherited = entry.header.description.owner_identity != me.owner_identity
-        if entry.header.signer in (me.identity.public, me.owner_identity) and not is_inherited:
+        await require_listed_key(self._session, entry.header)
+        if is_trusted(entry.header, await self._session.unlocked("owner")):
             header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)
         elif not entry.facts.complete:
             raise StateError(
@@ -139,8 +137,7 @@ class StorageMethods:
         else:
             # A former member could sign a header with another key, so that the real header's epoch is given up.
             check_key = partial(CommittedBody, body=io.BytesIO(await start_of_body(store, entry.header)))
-            # It could also choose another of the cluster's keys, or a part that only a corrupt custodian opens.
-            await require_listed_key(self._session, entry.header)
+            # It could also make a part that only a corrupt custodian opens.
             header = await rewrap_header(
                 self._session, entry.header, to_epoch, progress or silent, check_key, renew=True
             )

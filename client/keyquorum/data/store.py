@@ -11,7 +11,7 @@ from typing import Final
 from keyquorum.cluster.heirs import is_own, order_deletion, require_own, require_owners_header
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
-from keyquorum.data.meaning import require_meant
+from keyquorum.data.meaning import is_trusted, require_meant
 from keyquorum.data.notices import notify, track
 from keyquorum.data.sealed.granted import grant_to_decrypt
 from keyquorum_core.datasets.deletion import DATA_SET
@@ -129,9 +129,8 @@ class Store:
         began = self._session.clock()
         me = await self._session.unlocked("owner")
         confirmed, own = set[int](), me.identity
-        trusted = own.public, me.owner_identity
-        is_checked = header.signer in trusted
-        if header.signer not in trusted and await is_own(self._session, header.signer):
+        is_checked = rewrapped or is_trusted(header, me)
+        if header.signer not in (own.public, me.owner_identity) and await is_own(self._session, header.signer):
             header = await asyncio.to_thread(header.signed_by, own)  # a retired identity can store nothing
         if rewrapped and self._session.changes("owner") is not None:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])
@@ -140,24 +139,25 @@ class Store:
             before = {(await self.get(header.digest)).header.epoch}
         except StateError:
             before = set()
-        request = pb.AnnounceDataRequest(header=header.encoded, rewrapped=rewrapped)
+        request = pb.AnnounceDataRequest(header=header.encoded, replaces=is_checked)
         entry = await self._stored(await self.connection.unary(self._stub.Announce, request), header)
         epoch = entry.header.epoch
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
         earlier = {each for each in before if each < epoch}
         if entry.header.encoded != header.encoded:
-            is_checked = entry.header.signer in trusted
-            if rewrapped and not (is_checked and header.description.owner_identity == me.owner_identity):
+            must_replace = rewrapped or (is_checked and epoch == header.epoch)
+            is_checked = is_trusted(entry.header, me)
+            if must_replace and not is_checked:
                 message = f"the coordinator keeps another header of {entry.facts.name}, which was not checked"
-                raise StateError(Reason.STATE, message, next_step="Rewrap it again.")
+                raise StateError(Reason.STATE, message, next_step="Repeat the command.")
         # A former member could have signed a newer header with a false key, or with a part that only a liar opens.
         kept = set() if is_checked else {header.epoch, *earlier} - {epoch}
         needed = {epoch, *kept} - confirmed
         await track(self._session, header.key_id, _file_id(header), needed, earlier - kept, as_of=began)
         for each in sorted(kept):
             _LOG.warning(
-                "warning: someone else has signed the newest header of %s, so it also keeps epoch %d. After you have"
-                " rewrapped it to a later epoch, run `keyquorum data deregister --key %s --epoch %d --digest %s`.",
+                "warning: someone else may have made the newest header of %s, so it also keeps epoch %d. Rewrap it by"
+                " its name, and then run `keyquorum data deregister --key %s --epoch %d --digest %s`.",
                 *(entry.facts.name, each, header.key_id, each, _file_id(header)),
             )
         return entry

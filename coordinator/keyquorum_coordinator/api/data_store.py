@@ -72,7 +72,7 @@ class DataStoreService(rpc.DataStoreServicer):
         Layout(header.digest, about.body_size)  # checks the size
         await self._free_name(header)
         quota = self._config.max_data_gib_per_owner << 30
-        announce = partial(catalogue.announce, header, quota, int(self._clock()), rewrapped=request.rewrapped)
+        announce = partial(catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces)
         return await self._database.write(announce)
 
     async def _free_name(self, header: DataSetHeader) -> None:

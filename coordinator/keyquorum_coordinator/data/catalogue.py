@@ -37,10 +37,10 @@ _PAGE: Final = 64  # 16 MiB with the largest headers
 
 
 def announce(
-    header: DataSetHeader, quota: int, now: int, session: Session, *, rewrapped: bool = False
+    header: DataSetHeader, quota: int, now: int, session: Session, *, replaces: bool = False
 ) -> pb.StoredDataSet:
     """Enter a data set, or replace its header by one of a later epoch. ``quota`` is in bytes for each owner.
-    A header that was ``rewrapped`` can have the same epoch.
+    With ``replaces``, the header can have the same epoch.
 
     Raises ``EXISTS``, ``QUOTA``, ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
     about = header.description
@@ -53,7 +53,7 @@ def announce(
             next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`. A running "
             "service gets new data by another name and `keyquorum service update`.",
         )
-    if row is not None and (row.epoch > header.epoch or (row.epoch == header.epoch and not rewrapped)):
+    if row is not None and (row.epoch > header.epoch or (row.epoch == header.epoch and not replaces)):
         return _message(row)
     _check_epoch(session, header)
     if row is None:

@@ -65,7 +65,7 @@ _ONCE_SIGNED: Final = f"{_WITHHELD}, call the other operators: `keyquorum sign` 
 _REPEAT: Final = f"The list is proposed already. {_WITHHELD}, repeat this command when the list is in force."
 _COMPLETE: Final = (
     "It has enough signatures. If `keyquorum revoke list` does not show it soon, the coordinator withholds it: see"
-    " docs/guides/incidents/coordinator-compromise.md."
+    f" docs/guides/incidents/coordinator-compromise.md. {_WITHHELD}, repeat this command when the list is in force."
 )
 
 _Reason = Annotated[

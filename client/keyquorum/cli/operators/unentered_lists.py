@@ -109,8 +109,8 @@ def review(
     enters = follows and not waits and bool(newest.cluster_id) and on_its_way(newest, newest.replaces)
     if enters:  # the other inboxes expect its successor
         lineage = replace(lineage, given=newest)
-        if Revocations.read(newest).lifted.keys() & present.in_ledger.revoked.keys():
-            output.note(f"{newest.name} is complete and lifts a revocation. Yours follows it, so it excludes no lift.")
+    if lineage.given is newest and Revocations.read(newest).lifted.keys() & present.in_ledger.revoked.keys():
+        output.note(f"{newest.name} is complete and lifts a revocation. Yours follows it, so it excludes no lift.")
     # This operator has seen exactly this difference.
     if follows and operator in newest.signers:
         return newest, lineage

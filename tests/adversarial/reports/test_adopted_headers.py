@@ -1,0 +1,153 @@
+"""An owner has signed, granted or stored a false header. Its later commands must not build on that."""
+
+from sqlalchemy import update
+
+from keyquorum.cluster.progress import silent
+from keyquorum.data.listing import Listing
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.sealing import Sealer, describe
+from keyquorum.data.store import Store
+from keyquorum.jobs.grants.named_data import find_data
+from keyquorum_coordinator.data import catalogue
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import Reason
+from tests.adversarial.promises.test_keys_as_stated import fails
+from tests.adversarial.reports.test_false_stored_headers import (
+    bobs_profile,
+    connect,
+    kept,
+    member,
+    older,
+    on_wire,
+    owners,
+    push,
+    scene,
+    show,
+    warnings,
+    with_bob,
+)
+from tests.adversarial.reports.test_forged_by_former_members import everywhere
+
+__all__ = ["older", "owners", "scene", "with_bob"]
+AS_ALICE = 'acts_for = "alice"\n'
+
+
+async def test_a_push_mends_a_header_of_the_same_epoch(scene, tmp_path, caplog):
+    async with connect(scene) as alice, bobs_profile(scene, AS_ALICE) as bob:
+        await push(scene, alice, tmp_path)
+        await alice.team_add("bob", until="1d", actions="store")
+        store, me = Store(bob._session), await bob._session.unlocked("owner")
+        false = make_header(
+            (await store.get("d")).header.description, bytes(32), await bob.key_export("key-1"), me.identity
+        )
+        await store.announce(false, rewrapped=True)
+        await alice.team_remove("bob")
+        caplog.clear()
+        await alice.data_push(tmp_path / "d.kqs", verify=True)
+        assert not warnings(caplog)
+        assert (await find_data(alice._session, "d")).encoded == read_sealed(tmp_path / "d.kqs").encoded
+
+
+async def test_a_grant_enters_no_key_that_a_member_has_named(scene, tmp_path, monkeypatch, caplog):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+
+        async def unlisted(*_):
+            return False
+
+        with monkeypatch.context() as patch:  # as release 0.2 pushed
+            patch.setattr(Listing, "name", unlisted)
+            await push(scene, alice, tmp_path)
+        signer, real = await member(scene, alice, bob), read_sealed(tmp_path / "d.kqs")
+        key = await open_header(alice._session, real, silent)
+        await alice.key_create("key-2")
+        false = make_header(real.description, key, await alice.key_export("key-2"), signer)
+
+        def edit(request, answer):
+            if type(request).__name__ == "FindDataRequest":
+                answer.header = false.encoded
+
+        with monkeypatch.context() as patch:
+            on_wire(patch, edit)
+            await alice.grant_create(real.digest, to="bob", until="1d")
+        assert (await alice.data_push(tmp_path / "d.kqs")).key_id == "key-1"
+
+
+async def test_the_owners_signature_does_not_change_the_key(scene, tmp_path, monkeypatch, caplog):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await push(scene, alice, tmp_path)
+        signer, real = await member(scene, alice, bob), read_sealed(tmp_path / "d.kqs")
+        key = await open_header(alice._session, real, silent)
+        await alice.key_create("key-2")
+        false = make_header(real.description, key, await alice.key_export("key-2"), signer)
+        with monkeypatch.context() as patch:
+            show(patch, false)
+            await alice.data_pull("d", tmp_path / "c.kqs")
+        await alice.key_rotate("key-2")
+        await alice.rewrap(tmp_path / "c.kqs")
+        takes_any_key(monkeypatch)
+        await fails(Reason.UNKNOWN_KEY, alice.data_push(tmp_path / "c.kqs"))
+        await alice.key_rotate("key-2")
+        await fails(Reason.UNKNOWN_KEY, alice.data_rewrap("d"))
+
+
+async def test_an_heirs_push_of_the_real_file_keeps_its_epoch(owners, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+    old, scene = owners.new("alice"), owners.scene
+    await owners.transfer(old, owners.alice)
+    async with connect(scene) as alice:
+        to = await alice.key_export("key-1")
+        (tmp_path / "p").write_text("x")
+        real = Sealer(describe(to, old, "d", "personal", ""), to, old.identity, silent).seal(
+            tmp_path / "p", tmp_path / "d.kqs"
+        )
+        await alice.data_push(tmp_path / "d.kqs")
+        await alice.key_rotate("key-1")
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), old.identity)
+        with monkeypatch.context() as patch:
+            show(patch, false)
+            await alice.data_pull("d", tmp_path / "c.kqs")
+        await alice.data_push(tmp_path / "c.kqs")
+        assert all(kept(scene, 1))
+        shown = [real]
+
+        def once(_, answer):
+            if type(answer).__name__ == "StoredDataSet" and shown:
+                answer.header = shown.pop().encoded
+
+        on_wire(monkeypatch, once)
+        caplog.clear()
+        await alice.data_push(tmp_path / "d.kqs")
+        assert "also keeps epoch 1" in warnings(caplog)[0]
+        assert all(kept(scene, 1))
+
+
+def takes_any_key(patch):
+    honest = catalogue.announce
+
+    def announce(header, quota, now, session, **more):
+        session.execute(update(catalogue.DataSetRow).values(key_id=header.key_id))
+        return honest(header, quota, now, session, **more)
+
+    patch.setattr(catalogue, "announce", announce)
+
+
+async def test_a_retired_key_cannot_take_a_name_that_a_member_has_pushed(owners, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+    old, scene = owners.new("dora"), owners.scene
+    await owners.transfer(old, owners.alice)
+    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await alice.team_add("bob", until="1d", identity=scene.committee.folder / "bob.pub.json")
+        (tmp_path / "p").write_text("x")
+        await bob.encrypt("key-1", tmp_path / "p", tmp_path / "d.kqs", name="d", classification="personal")
+        await bob.data_push(tmp_path / "d.kqs")
+        await alice.grant_create("d", to="bob", until="1d")
+        to = await alice.key_export("key-1")
+        false = Sealer(describe(to, old, "d", "personal", ""), to, old.identity, silent).seal(
+            tmp_path / "p", tmp_path / "f.kqs"
+        )
+        caplog.clear()
+        everywhere(monkeypatch, false)
+        for each in (alice, bob):
+            await fails(Reason.DIGEST, find_data(each._session, "d"))
