@@ -268,7 +268,7 @@ class Outlooks:
             otherwise if each is None else each.said.get(_ANY_CLASSIFICATION, (None, _UNNAMED))
             for each, otherwise in zip(outlooks, silent, strict=True)
         ]
-        agreed, found = cache(self._agreed), []
+        agreed, both, found = cache(self._agreed), cache(_both), []
         named = _classifications(saying)
         admits = cache(lambda name: given.admits(name, named.keys() - {ANY}))
         # A key is of use only with a classification that one quorum and the coordinator permit.
@@ -287,7 +287,7 @@ class Outlooks:
             epochs = tuple(sorted({*epochs, newest})) if newest else epochs
             about = kind, key_id, epochs, newest, needs.counts_runs
             if kind == "key":
-                result = _best([combine(*about, admitted, _both(verdicts, way)) for admitted, way in ways])
+                result = _best([combine(*about, admitted, both(verdicts, way)) for admitted, way in ways])
             elif kind == "classification":
                 result = combine(*about, admits(subject.id), verdicts)
             else:  # a service is admitted already, and a job of another classification can open data
@@ -405,6 +405,10 @@ class _Needs(NamedTuple):
         return _Needs(*labels, regions, images, digests, tuple(said.epochs[:16]), said.counts_runs, said.decrypts)
 
 
+_Held = tuple[int, Quorum, tuple[tuple[str, str], ...]]
+"""An epoch, its rule, and why each of some custodians does not serve it."""
+
+
 class _Combination:
     """Applies the quorum rules to the verdicts on one subject."""
 
@@ -420,6 +424,7 @@ class _Combination:
         self._undecided = undecided
         self._decided_losses = decided_losses
         self._survival = cache(survival)
+        self._judged = cache(self._judge)  # thousands of keys differ only in their names
 
     def of(
         self,
@@ -433,22 +438,27 @@ class _Combination:
     ) -> _Result:
         """``newest`` is the active epoch, or 0, if the subject needs new jobs. ``admitted`` is the coordinator's
         verdict on its classification. ``verdicts`` are in the rule's order."""
+        found = ((each, self._given.epochs.get((key_id, each))) for each in epochs)
+        held = tuple((epoch, each.quorum, tuple(each.lacking.items())) for epoch, each in found if each is not None)
+        obstacle = self._obstacle(kind, key_id, newest, counts_runs=counts_runs, unheld=len(held) < len(epochs))
+        return self._judged(kind, held, counts_runs, obstacle if obstacle.refusal else admitted, verdicts)
+
+    def _judge(
+        self, kind: str, held: tuple[_Held, ...], counts_runs: bool, obstacle: Verdict, verdicts: tuple[Verdict, ...]
+    ) -> _Result:
         said = dict(zip(self._quorum.ids, verdicts, strict=True))
-        held = [found for each in epochs if (found := self._given.epochs.get((key_id, each))) is not None]
-        for epoch, served in zip(epochs, held, strict=False):
+        for epoch, rule, lacking in held:
             for name in [name for name, each in said.items() if not each.refusal]:
                 # Only the custodians of the epoch that the request names are asked, and can open its other epochs.
-                why = served.lacking.get(name, "") if name in served.quorum.ids else f"it is not in epoch {epoch}"
+                why = dict(lacking).get(name, "") if name in rule.ids else f"it is not in epoch {epoch}"
                 if why:
-                    said[name] = Verdict(why, "" if name in served.quorum.ids else _AGAIN.get(kind, ""))
-        rules = [each.quorum for each in held] or [self._quorum]
+                    said[name] = Verdict(why, "" if name in rule.ids else _AGAIN.get(kind, ""))
+        rules = [rule for _, rule, _ in held] or [self._quorum]
         serving = tuple(name for name, each in said.items() if not each.refusal)
         refusals = {name: each.refusal for name, each in said.items() if each.refusal}
         steps = Counter(each.next_step for each in said.values() if each.refusal and each.next_step)
         cause, next_step = by_custodian(refusals), max(steps, key=steps.__getitem__, default="")
         state = self._state(said, rules)
-        obstacle = self._obstacle(kind, key_id, newest, counts_runs=counts_runs, unheld=len(held) < len(epochs))
-        obstacle = obstacle if obstacle.refusal else admitted
         if obstacle.refusal and state in ("works", "unknown"):
             state, cause, next_step = "fails", obstacle.refusal, obstacle.next_step
         if state != "works":
