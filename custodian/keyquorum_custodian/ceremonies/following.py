@@ -42,7 +42,7 @@ class Following:
         self._restricted = 0
         """The restrictions in this many leaves were applied since the start."""
         self._entered_after: dict[int, int] = {}
-        """For each leaf with a delegate's notice that is not applied yet: the decision time before it was read."""
+        """For each leaf with a release that is not applied yet: the decision time before it was read."""
 
     def __call__(self) -> None:
         """Apply what is new. Each part can be repeated after a crash. Raises ``STORAGE``, and ``UNAVAILABLE`` while a
@@ -90,7 +90,7 @@ class Following:
         change = peek_bulletin(entered.content)
         if change.kind == ERASURE:
             return
-        if (value := Notice.read(change)).notice.change != REGISTER and value.delegate is not None:
+        if (value := Notice.read(change)).notice.change != REGISTER:
             # The clock would not do: a custodian that is new, or was away, reads an honest notice long after its entry.
             store, logs = LedgerStore(self._seat.keystore), self._seat.changes.logs()
             self._entered_after[entered.index] = max(store.vouchers(log.log).get(DECIDED, 0) for log, _ in logs)

@@ -171,7 +171,7 @@ class DataNotices:
         person = None if notice.change == REGISTER else entered.delegate
         # A person whom the operators have removed is still in the team's list, and could have its epoch erased.
         may_release = person is None or (
-            self._members.was_member(person, entered, leaf)
+            self._members.was_member(person, entered, leaf, entered_after)
             and self._members.was_delegated(person, entered, leaf, entered_after)
         )
         with self._keystore.transaction():
@@ -181,7 +181,9 @@ class DataNotices:
             else:
                 name = _apart(name, signer)
                 # A thief could release what the owner has kept before this custodian knew it.
-                may_release = may_release and not self._members.was_revoked(signer, leaf, if_unknown=False)
+                may_release = may_release and not self._members.was_revoked(
+                    signer, leaf, entered_after, if_unknown=False
+                )
             if may_release or notice.change != DEREGISTER:
                 self._store(notice, name, decided and may_release)
 

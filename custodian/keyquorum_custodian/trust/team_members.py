@@ -44,9 +44,9 @@ class TeamMembers:
         self._requests = requests
         self._require_signer = require_signer
 
-    def was_member(self, person: Delegate, change: OwnerValue, leaf: int) -> bool:
+    def was_member(self, person: Delegate, change: OwnerValue, leaf: int, entered_after: int = 0) -> bool:
         """Whether this person was a member when this change entered the ledger in this leaf. False if not known."""
-        if self.was_revoked(person.identity, leaf):
+        if self.was_revoked(person.identity, leaf, entered_after):
             return False
         tag = Topic(MEMBERS).tag
         in_force = self._changes.at(tag, leaf)
@@ -78,13 +78,17 @@ class TeamMembers:
             return False
         return all(Delegations.of(each.content).find(person.name) == found for each in self._changes.kept(tag, leaf))
 
-    def was_revoked(self, signer: PublicIdentity, leaf: int, *, if_unknown: bool = True) -> bool:
+    def was_revoked(self, signer: PublicIdentity, leaf: int, entered_after: int, *, if_unknown: bool = True) -> bool:
         """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""
         try:
             self._require_signer(signer.fingerprint)
         except KeyquorumError as error:
             if error.reason is not Reason.REVOKED and not if_unknown:
                 return False
+            # The coordinator could enter the change just before a list that the admin has installed long ago.
+            # Only a custodian that has never had a current view must judge the past by the order of leaves.
+            if entered_after:
+                return True
             tag = revoked(signer.fingerprint).tag
             # The coordinator could enter the change just before a lost revocation is repeated.
             return self._changes.after(tag, leaf) is None or bool(self._changes.kept(tag, leaf))

@@ -406,6 +406,9 @@ def test_a_member_releases_an_epoch_also_at_a_custodian_that_reads_it_after_her_
     enter(own.committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
     later = [ends_alice(own, member.split()[0])] if member.endswith("afterwards") else []
     enter(own.committee, says(own, own.alice, DEREGISTER, 2), *later)
+    if member == "revoked afterwards":  # the coordinator may have withheld that list, so the team must repeat it
+        assert needs(own) == [(1, 0)]
+        enter(own.committee, says(own, own.hospital, DEREGISTER, 3))
     assert needs(own) == []
 
 
