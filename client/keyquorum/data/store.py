@@ -150,6 +150,12 @@ class Store:
             if must_replace and not is_checked:
                 message = f"the coordinator keeps another header of {entry.facts.name}, which was not checked"
                 raise StateError(Reason.STATE, message, next_step="Repeat the command.")
+            if not is_checked and epoch == header.epoch and not _has_same_parts(entry.header, header):
+                _LOG.warning(
+                    "warning: the store keeps another header of %s. Keep your file until `keyquorum data rewrap` has"
+                    " checked that one. If that fails, remove the data set and push it again.",
+                    entry.facts.name,
+                )
         # A former member could have signed a newer header with a false key, or with a part that only a liar opens.
         kept = set() if is_checked else {header.epoch, *earlier} - {epoch}
         needed = {epoch, *kept} - confirmed
@@ -250,6 +256,11 @@ class Store:
         created_at = min(message.created_at, LAST_SECOND)
         facts = _facts(header, complete=message.complete, created_at=created_at, earlier=earlier_identity)
         return Entry(header, facts)
+
+
+def _has_same_parts(one: DataSetHeader, other: DataSetHeader) -> bool:
+    """An heir's push changes only the signature."""
+    return (one.entries, one.wrapped_key) == (other.entries, other.wrapped_key)
 
 
 def _is_called(header: DataSetHeader, wanted: str) -> bool:

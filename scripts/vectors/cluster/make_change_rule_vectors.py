@@ -91,6 +91,7 @@ def teams() -> list[Row]:
         ("the team grants", granting, "ok", {shared.topic: DATA, owners.granted(ALICE, DATA, "carol"): str(NOW)}),
         ("a member changes the grant", owned(longer, "bob", replaces=after), "DELEGATION", {}),
         ("a member moves the grant", owned(replace(shared, digest="77" * 32), "bob", replaces=after), "DELEGATION", {}),
+        ("a member changes the key", owned(replace(shared, key_id="other"), "bob", replaces=after), "DELEGATION", {}),
         ("a member repeats the grant", owned(shared, "bob", replaces=after), "ok", {shared.topic: DATA}),
         ("a data set under another owner's name", owned(inherited), "ok", {inherited.topic: DATA}),
         ("a member removes it", taken, "DELEGATION", {}),

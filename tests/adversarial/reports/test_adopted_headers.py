@@ -151,3 +151,21 @@ async def test_a_retired_key_cannot_take_a_name_that_a_member_has_pushed(owners,
         everywhere(monkeypatch, false)
         for each in (alice, bob):
             await fails(Reason.DIGEST, find_data(each._session, "d"))
+
+
+async def test_a_push_of_a_colleagues_file_warns_of_another_header(owners, tmp_path, caplog):
+    scene = owners.scene
+    async with connect(scene) as alice, bobs_profile(scene, AS_ALICE) as bob:
+        signer = await member(scene, alice, bob, removed=False)
+        (tmp_path / "p").write_text("x")
+        await bob.encrypt("key-1", tmp_path / "p", tmp_path / "d.kqs", name="d", classification="personal")
+        await bob.data_push(tmp_path / "d.kqs")
+        false = make_header(
+            read_sealed(tmp_path / "d.kqs").description, bytes(32), await bob.key_export("key-1"), signer
+        )
+        await Store(bob._session).announce(false)
+        await alice.team_remove("bob")
+        caplog.clear()
+        await alice.data_push(tmp_path / "d.kqs", verify=True)
+        assert "keeps another header" in warnings(caplog)[0]
+        assert (await find_data(alice._session, "d")).encoded == false.encoded

@@ -75,9 +75,12 @@ function dataSet(change, state) {
     const repeats = added(listed, body.grants).length === 0 && added(body.grants, listed).length === 0;
     need(body.grants.length === 0 || repeats, "DELEGATION", "a delegate cannot grant");
     need(!before || before.kept.owner === body.owner, "DELEGATION", "the name was used for another owner");
+    const stays = body.digest !== "" && before?.means === body.digest;
+    need(!stays || before.kept.keyId === body.key_id, "DELEGATION", "a delegate cannot change the key");
   }
+  const kept = { owner: body.owner, grants: body.grants, keyId: body.key_id };
   const ended = dropped(before?.kept.grants, body.grants, owner);
-  const marks = [mark("data-set", body.name, owner, body.digest, { owner: body.owner, grants: body.grants }), ...ended];
+  const marks = [mark("data-set", body.name, owner, body.digest, kept), ...ended];
   for (const { to, issued_at: time } of body.grants.toSorted((a, b) => a.issued_at - b.issued_at)) {
     const name = `${body.digest}/${to}`;
     if (time > timeIn(state, "granted", name, owner)) marks.push(mark("granted", name, owner, time));
