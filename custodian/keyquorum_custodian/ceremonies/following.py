@@ -49,7 +49,9 @@ class Following:
         release uses an epoch that must be erased."""
         changes = self._seat.changes
         followed = changes.keys_followed
-        for kind, change in changes.valid((KEY, EPOCH, epoch_lists.KIND), max(followed, self._restricted)):
+        for kind, change in changes.valid(
+            (KEY, EPOCH, epoch_lists.KIND, waiting.KIND), max(followed, self._restricted)
+        ):
             if kind == KEY:
                 plan = peek_certificate(change.content).plan
                 self._retire(plan.key_id, plan.epoch)
@@ -57,6 +59,8 @@ class Following:
                 for key_id in {held.key_id for held in self._seat.epochs.all()}:
                     self._retire(key_id, self._seat.imported(key_id))
                 Destroying(self._seat).follow_import()
+            elif kind == waiting.KIND:
+                self._note_time(change)
             else:
                 self._register(change)
             self._restricted = change.index + 1
@@ -91,12 +95,15 @@ class Following:
         if change.kind == ERASURE:
             return
         if (value := Notice.read(change)).notice.change != REGISTER:
-            # The clock would not do: a custodian that is new, or was away, reads an honest notice long after its entry.
-            store, logs = LedgerStore(self._seat.keystore), self._seat.changes.logs()
-            self._entered_after[entered.index] = max(store.vouchers(log.log).get(DECIDED, 0) for log, _ in logs)
+            self._note_time(entered)
         # Other custodians may know that it is decided, while a continuation hides that from this one.
         if value.notice.change != DEREGISTER:
             self._store(entered, value, decided=False)
+
+    def _note_time(self, entered: InForce) -> None:
+        # The clock would not do: a custodian that is new, or was away, reads an honest notice long after its entry.
+        store, logs = LedgerStore(self._seat.keystore), self._seat.changes.logs()
+        self._entered_after[entered.index] = max(store.vouchers(log.log).get(DECIDED, 0) for log, _ in logs)
 
     def _activate(self, certificate: bytes) -> None:
         seat, plan = self._seat, peek_certificate(certificate).plan
@@ -152,7 +159,7 @@ class Following:
         mark = changes.at(tag, waited.index + 1)
         if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
             release = Notice.read(change)
-            self._keep(release, waited.index, 0, True)
+            self._keep(release, waited.index, self._entered_after.get(waited.index, 0), True)
             self._keep_lost(digest, release)
 
     def _store(self, entered: InForce, value: Notice, *, decided: bool = True) -> None:

@@ -159,8 +159,8 @@ class DataNotices:
         """Store the notice in this leaf of the ledger, which came after the unix time ``entered_after``. Until it is
         ``decided``, it can only keep the epoch longer.
 
-        So can one from a former member or a revoked owner. One whose signer this custodian does not know as that owner
-        counts under a name of its own, so it cannot release what the owner has registered. Raises ``STORAGE``.
+        So can one from a former member, or from a revoked or retired key. One whose signer this custodian does not know
+        as that owner counts under a name of its own, so it cannot release the owner's files. Raises ``STORAGE``.
         """
         # A date in the future would make all later notices lose.
         latest = max(1, min(entered.notice.number, 1000 * (int(self._clock()) + PLAN_SKEW)))
@@ -168,24 +168,29 @@ class DataNotices:
         notice = replace(entered.notice, number=latest, until=until)
         # An heir that has lost the name could still sign for the retired identity, and release the next owner's files.
         signer = entered.signer or entered.identity
-        person = None if notice.change == REGISTER else entered.delegate
-        # A person whom the operators have removed is still in the team's list, and could have its epoch erased.
-        may_release = person is None or (
-            self._members.was_member(person, entered, leaf, entered_after)
-            and self._members.was_delegated(person, entered, leaf, entered_after)
-        )
+        name, may_release = notice.owner, notice.change != REGISTER and self._may_release(entered, leaf, entered_after)
         with self._keystore.transaction():
-            if self._is_owner(name := notice.owner, signer):
+            if self._is_owner(name, signer):
                 for each in (signer, *self._control.earlier(name)):
                     self._take_over(notice.key_id, name, _apart(name, each))
             else:
                 name = _apart(name, signer)
-                # A thief could release what the owner has kept before this custodian knew it.
-                may_release = may_release and not self._members.was_revoked(
-                    signer, leaf, entered_after, if_unknown=False
-                )
             if may_release or notice.change != DEREGISTER:
                 self._store(notice, name, decided and may_release)
+
+    def _may_release(self, entered: Notice, leaf: int, entered_after: int) -> bool:
+        signer, person = entered.signer or entered.identity, entered.delegate
+        # The coordinator could enter a removed key's release together with the end of its transfer.
+        if entered_after and self._control.is_retired(signer):
+            return False
+        # The ledger lacks the revocations that an admin has installed.
+        if self._members.was_revoked(signer, leaf, entered_after, if_unknown=False):
+            return False
+        # A person whom the operators have removed is still in the team's list.
+        return person is None or (
+            self._members.was_member(person, entered, leaf, entered_after)
+            and self._members.was_delegated(person, entered, leaf, entered_after)
+        )
 
     def _take_over(self, key_id: str, owner: str, apart: str) -> None:
         """Give an owner what it, or an identity that it is the heir of, has kept while that was unknown here.

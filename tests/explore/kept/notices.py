@@ -60,8 +60,9 @@ class _Keeper(Custodian):
         self.disk.epoch = lambda *_: SimpleNamespace(state="retired")
         super().start()
         control = SimpleNamespace(has_held=lambda *_: True, earlier=lambda _: ())
-        unused = dict.fromkeys(("withdrawn", "members", "cluster", "me", "identity"))
-        notices = DataNotices(self.disk, control, **unused, ledger_decides=True, clock=lambda: NOW)
+        unused = dict.fromkeys(("withdrawn", "cluster", "me", "identity"))
+        members = SimpleNamespace(was_revoked=lambda *_, **__: False)
+        notices = DataNotices(self.disk, control, **unused, members=members, ledger_decides=True, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase
         seat = SimpleNamespace(changes=self.changes, keystore=self.disk, now=lambda: NOW)
         self.changes.listeners.append(Following(seat, notices.keep_entered))

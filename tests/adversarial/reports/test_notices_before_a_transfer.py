@@ -1,0 +1,122 @@
+"""The coordinator enters a former owner's release together with the end of a waiting period."""
+
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_custodian.offload import at_once
+from tests.adversarial.custodians import test_notices_read_again as r
+from tests.adversarial.custodians.test_notices_read_again import FILE, enter
+from tests.adversarial.reports.test_notices_at_bad_times import notice
+from tests.adversarial.reports.test_notices_of_revoked_keys import revoking
+from tests.adversarial.reports.test_postponements import due, erased
+from tests.support.scenes import transitions as t
+from tests.support.scenes.transfers import PERIOD, DocumentReview, Scene
+
+
+@pytest.fixture
+def s(tmp_path):
+    made = Scene(tmp_path)
+    for node in made.committee.nodes.values():
+        DocumentReview(node.config).choose("automatic")
+    yield made
+    made.committee.close()
+
+
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("how", ["hand", "lost", "ledger", "removed"])
+def test_revoked_key_just_before_its_recovery(s, how, together):
+    c, key = s.committee, s.hospital.identity
+    due(c)
+    enter(c, keep := notice(c, key, "hospital", "register", FILE))
+    assert t.knowing_decided(c, keep) == set(c.ids)
+    listed = revoking(c, key)
+    if how == "hand":
+        for node in c.nodes.values():
+            at_once(node.withdrawn.accept(listed))
+    elif how == "lost":
+        before = list(c.ledger.contents)
+        r.undecided(c, listed)
+        r.continue_with(c, before)
+    elif how == "ledger":
+        enter(c, listed)
+    s.passes(10)
+    for node in c.nodes.values() if how != "removed" else ():
+        with pytest.raises(KeyquorumError, match="revoked"):
+            node.withdrawn.current().require_standing("owner", key.public.fingerprint)
+    s.announce(by_operators=True)
+    if how == "removed":
+        s.remove("hospital")
+    s.passes(PERIOD)
+    words = s.offers()
+    assert words
+    release = notice(c, key, "hospital", "deregister")
+    for group in [[release, *words]] if together else [[release], words]:
+        enter(c, *group)
+    assert erased(c) == []
+
+
+@pytest.mark.parametrize("together", [False, True])
+def test_a_former_heir_cannot_release_the_next_owners_files(s, together):
+    c = s.committee
+    due(c)
+    s.passes(0)
+    heir = replace(s.hospital, identity=type(s.hospital.identity).generate())
+    s.transfer(heir=heir)
+    s.admit("hospital", identity=heir.identity)
+    s.announce(giver=heir)
+    s.passes(PERIOD)
+    words = s.offers()
+    assert words
+    third = s.admit("hospital")
+    enter(c, notice(c, third.identity, "hospital", "register", FILE))
+    s.passes(10)
+    release = notice(c, heir.identity, "hospital", "deregister")
+    for group in [[release, *words]] if together else [[release], words]:
+        enter(c, *group)
+    assert erased(c) == []
+
+
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("known", [False, True])
+def test_waiting_release_of_a_revoked_key(s, known, together):
+    c, key = s.committee, s.hospital.identity
+    slots = (r.slots_file("hospital", "secrets"),)
+    due(c)
+    if not known:
+        s.remove("hospital")
+    enter(c, notice(c, key, "hospital", "register", slots))
+    s.admit("hospital", identity=key)
+    listed = revoking(c, key)
+    for node in c.nodes.values():
+        at_once(node.withdrawn.accept(listed))
+    s.passes(10)
+    enter(c, notice(c, key, "hospital", "deregister", slots))
+    s.passes(PERIOD)
+    words = s.offers()
+    for group in [[*words, listed]] if together else [words, [listed]]:
+        enter(c, *group)
+    assert erased(c) == []
+
+
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("removed", ["before", "after"])
+def test_owner_that_the_ledger_has_removed(s, together, removed):
+    c = s.committee
+    due(c)
+    s.passes(0)
+    dora = s.member("aa")
+    enter(c, notice(c, dora.identity, "dora", "register", FILE))
+    if removed == "before":
+        enter(c, s.order("members", {}))
+    s.announce(giver=dora, name="dora", by_operators=True)
+    if removed == "after":
+        enter(c, s.order("members", {}))
+    s.passes(PERIOD)
+    assert s.asks(dora) != "ok"
+    words = s.offers()
+    release = notice(c, dora.identity, "dora", "deregister")
+    for group in [[release, *words]] if together else [[release], words]:
+        enter(c, *group)
+    assert erased(c) == []
