@@ -85,7 +85,8 @@ class Listing:
             if value.digest != header.digest:
                 return replace(value, digest=header.digest, key_id=header.key_id, grants=())
             require_same_key(value, header)
-            return None
+            may_add = not value.key_id and self._owner.delegate is None and is_trusted(header, self._owner)
+            return replace(value, key_id=header.key_id) if may_add else None
 
         sent, what = self._data_set(header), f"the name {header.description.name}"
         with ledger_report() as report:

@@ -49,6 +49,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     statements = (await changes.read([topic, UPGRADED])).statements
     stated, me = statements.latest(topic), await session.unlocked("owner")
     if not stated.means and not is_complete:
+        _LOG.warning("warning: only the coordinator says that this is an upload of %s. Do not use its digest.", name)
         return
     if not stated.digest and statements.newest(UPGRADED).digest:
         await _require_never_listed(changes, about, header.digest, me)

@@ -130,7 +130,13 @@ class Store:
         me = await self._session.unlocked("owner")
         confirmed, own = set[int](), me.identity
         is_checked = rewrapped or is_trusted(header, me)
-        if header.signer not in (own.public, me.owner_identity) and await is_own(self._session, header.signer):
+        # On the caller's own data, its signature would make a false header a trusted one.
+        is_inherited = header.description.owner_identity != me.owner_identity
+        if (
+            is_inherited
+            and header.signer not in (own.public, me.owner_identity)
+            and await is_own(self._session, header.signer)
+        ):
             header = await asyncio.to_thread(header.signed_by, own)  # a retired identity can store nothing
         if rewrapped and self._session.changes("owner") is not None:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])

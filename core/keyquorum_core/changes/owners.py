@@ -190,7 +190,7 @@ class DataSetValue(OwnerValue):
                 raise RefusedError(Reason.DELEGATION, f"the team's key has used the name {self.name} for another owner")
             # A member could have the team's next rewrap move the data to another key.
             if named is not None and named.means == self.digest != "" and self.of(named.content).key_id != self.key_id:
-                raise RefusedError(Reason.DELEGATION, "a member cannot change the key of a data set")
+                raise RefusedError(Reason.DELEGATION, "a member cannot change the key of a data set that has a name")
             # A member could bring back a grant that the owner has signed, and has not listed.
             if self.grants and set(self.grants) != self._inherited(state):
                 raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")

@@ -62,7 +62,7 @@ class Coordinator:
 
     def header(self, digest):
         about = SimpleNamespace(name="cohort", owner_identity=self.who["identity"])
-        return SimpleNamespace(digest=digest, description=about, key_id="demo")
+        return SimpleNamespace(digest=digest, description=about, key_id="demo", signer=None)
 
     def name(self, digest, owner=None):
         asyncio.run(self.listing(owner).name(self.header(digest)))

@@ -1,5 +1,6 @@
 """An owner has signed, granted or stored a false header. Its later commands must not build on that."""
 
+import pytest
 from sqlalchemy import update
 
 from keyquorum.cluster.progress import silent
@@ -11,7 +12,7 @@ from keyquorum.data.store import Store
 from keyquorum.jobs.grants.named_data import find_data
 from keyquorum_coordinator.data import catalogue
 from keyquorum_core.datasets.header import make_header
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import KeyquorumError, Reason
 from tests.adversarial.promises.test_keys_as_stated import fails
 from tests.adversarial.reports.test_false_stored_headers import (
     bobs_profile,
@@ -71,6 +72,7 @@ async def test_a_grant_enters_no_key_that_a_member_has_named(scene, tmp_path, mo
             on_wire(patch, edit)
             await alice.grant_create(real.digest, to="bob", until="1d")
         assert (await alice.data_push(tmp_path / "d.kqs")).key_id == "key-1"
+        await fails(Reason.UNKNOWN_KEY, (await Listing.of(alice._session)).name(false))
 
 
 async def test_the_owners_signature_does_not_change_the_key(scene, tmp_path, monkeypatch, caplog):
@@ -169,3 +171,19 @@ async def test_a_push_of_a_colleagues_file_warns_of_another_header(owners, tmp_p
         await alice.data_push(tmp_path / "d.kqs", verify=True)
         assert "keeps another header" in warnings(caplog)[0]
         assert (await find_data(alice._session, "d")).encoded == false.encoded
+
+
+async def test_a_push_does_not_sign_a_givers_header_of_own_data(owners, tmp_path, monkeypatch):
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+    scene, old = owners.scene, owners.new("alice")
+    async with connect(scene) as alice:
+        await alice.team_add("bob", until="1d", identity=old.identity.public.fingerprint)
+        await alice.team_remove("bob")
+        await owners.transfer(old, owners.alice)
+        await push(scene, alice, tmp_path)
+        real = read_sealed(tmp_path / "d.kqs")
+        await alice.key_rotate("key-1")
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), old.identity)
+        assert (await Store(alice._session).announce(false)).header.signer == old.identity.public
+        with pytest.raises(KeyquorumError, match="not made with the key"):
+            await alice.data_rewrap("d")

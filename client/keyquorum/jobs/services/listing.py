@@ -7,12 +7,14 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import chain
 
 from keyquorum.cluster.changes import Reading
 from keyquorum.cluster.heirs import givers, rivals
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.data.listing import Listing, has_ended, ledger_report, with_entry
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended, withdrawn
+from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
@@ -90,16 +92,19 @@ class ServiceListing(Listing):
                 holders += await givers(self._changes, owner, own)
                 others = await rivals(self._changes, owner, identity, own)
                 by_name += [withdrawn(each, owner, name) for each in others]
-            for version in await self._services_in(replace(self._services(name), identity=identity)):
-                by_id = [revoked(owner, version.id), *(ended(each, version.id) for each in holders)]
-                if not await self._has_any([*by_name, *by_id]):
-                    found.append(Version(identity, version.id))
+            listed = await self._services_in(replace(self._services(name), identity=identity))
+            ends = {x.id: [*by_name, revoked(owner, x.id), *(ended(each, x.id) for each in holders)] for x in listed}
+            marked = await self._existing(list(dict.fromkeys(chain(*ends.values()))))
+            found += [Version(identity, each) for each, marks in ends.items() if marked.isdisjoint(marks)]
         return tuple(found)
 
-    async def _has_any(self, marks: Sequence[Topic]) -> bool:
-        statements = (await self._changes.read(marks)).statements
-        # A continuation could leave out a revocation.
-        return any(statements.newest(each).digest or statements.is_left_out(each) for each in marks)
+    async def _existing(self, marks: Sequence[Topic]) -> set[Topic]:
+        found = set[Topic]()
+        for first in range(0, len(marks), MAX_ASKED):
+            statements = (await self._changes.read(some := marks[first : first + MAX_ASKED])).statements
+            # A continuation could leave out a revocation.
+            found |= {each for each in some if statements.newest(each).digest or statements.is_left_out(each)}
+        return found
 
     async def require_successor(self, name: str, new_id: str, follows: Collection[str]) -> None:
         """Check that a listed version is decided, that it follows exactly these, and that none has ended.
