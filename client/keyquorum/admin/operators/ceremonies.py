@@ -18,7 +18,7 @@ from functools import partial
 from keyquorum.admin.operators.following import follow
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, open_certificate, record_of
+from keyquorum.cluster.keys import KeyRecord, all_as_stated, fetch_key, get_key, open_certificate, record_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.report import Needs, Report, in_words, newest_outcome
@@ -511,7 +511,11 @@ class Ceremonies:
             await self._require_decided(made)
         message = pb.Key(key_id=plan.key_id, epoch=plan.epoch, state="active", certificate=certificate)
         message.stale.extend(made.absent)
-        return record_of(message, made)
+        record = record_of(message, made)
+        # An order can be sent again, and the coordinator can hold the outcome back, until the epoch is retired.
+        if early is not None and (order or early.in_force != made.digest):
+            (record,) = await all_as_stated(self._connection, self._profile, [record])
+        return record
 
     async def _require_near(self, again: CeremonyPlan) -> None:
         """No one has signed the number that an error asks for. A liar could have the last permitted one used up."""

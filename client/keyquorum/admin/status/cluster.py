@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
@@ -202,6 +202,13 @@ async def cluster_status(
     last = certificates.last = await last.updated(message, connection, profile, certificates, stated, patient=patient)
     custodians, keys = last.custodians, last.keys
     reachable = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
+    older, due = tuple[str, ...](), False
+    if stated is not None and reachable:
+        changes = Changes(connection, profile)
+        older, due = await asyncio.gather(older_keys(changes, profile, keys), import_is_due(changes, profile, keys))
+    # A liar and the custodians that missed a rotation before the upgrade could list its predecessor as active.
+    if doubted := set(older):
+        keys = tuple(replace(each, verified=False) if each.active and each.key_id in doubted else each for each in keys)
     of_keys = last.findings
     # A coordinator that names no keys, and passes on no statements, must not look healthy.
     if stated is not None and not reachable:
@@ -243,10 +250,6 @@ async def cluster_status(
         *prospect_findings(judged.prospects, now),
         *outlook_findings(custodians, others, profile.quorum, now, message.quarantined[:100]),
     )
-    older, due = tuple[str, ...](), False
-    if stated is not None and reachable:
-        changes = Changes(connection, profile)
-        older, due = await asyncio.gather(older_keys(changes, profile, keys), import_is_due(changes, profile, keys))
     skew = 1000 * (message.now - now)
     return ClusterStatus(
         now=now,

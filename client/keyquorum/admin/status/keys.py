@@ -148,11 +148,11 @@ async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealt
 
 async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHealth]) -> bool:
     """Whether there may be epochs from before the upgrade, and no quorum states that the ledger has imported them."""
-    older = next((each for each in keys if each.record is not None and may_be_older(each.record, profile)), None)
-    if older is None:
+    # The list of keys cannot tell: the coordinator and a liar could leave the older ones out.
+    if profile.roster_of(profile.roster.cluster_id).version == 1:
         return False
     with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
-        stated = await changes.about_keys((UPGRADED, IMPORTED), (), (older.key_id,))
+        stated = await changes.about_keys((UPGRADED, IMPORTED), (), [each.key_id for each in keys[:1] if each.record])
         return bool(stated.newest(UPGRADED).digest) and not stated.newest(IMPORTED).digest
     return True
 

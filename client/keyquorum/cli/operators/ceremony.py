@@ -329,7 +329,7 @@ def cancel(
 ) -> None:
     """Cancel a ceremony.
 
-    The key stays as it was before the ceremony.
+    The key stays as it was before the ceremony. For a ceremony of release 0.2, check that with `key show`.
     """
     with output.client_of(profile, passphrase_file) as client:
         record = client.ceremony_cancel(ceremony, why)

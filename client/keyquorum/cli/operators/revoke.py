@@ -316,6 +316,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         else:
             made = replace(made, version=max(made.version, inbox.view().next_version(made.kind)))
         item = inbox.add(sign_bulletin(made, [each.identity for each in signers]))
+        if already is not None:  # it can have more of this operator's revocations
+            show_changes(item.title, item.digest, item.changes, err=True)
         # The coordinator could hide that the proposal is complete, and withhold a lift that follows it.
         _end_if(already, _REPEAT if made is previous else _ONCE_SIGNED)
         if as_json:
