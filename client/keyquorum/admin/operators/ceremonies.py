@@ -132,8 +132,15 @@ class _Early:
         self.question = changes.early_question()
         self._asked = time.monotonic()
         self._opened: tuple[bytes, EpochCertificate] | None = None
-        self.in_force = ""
-        """The digest of the certificate that all custodians have stated as in force."""
+        self._stated = ""
+
+    def has_confirmed(self, digest: str) -> bool:
+        """Whether all custodians have just stated that this certificate is in force."""
+        return digest == self._stated and self._is_fresh()
+
+    def _is_fresh(self) -> bool:
+        # The coordinator could keep the statements or the outcome back, until the roster or the key has changed.
+        return time.monotonic() - self._asked <= _EARLY_SECONDS
 
     def open(self, certificate: bytes) -> EpochCertificate:
         """:func:`open_certificate`. Three reports bring the same one."""
@@ -142,8 +149,7 @@ class _Early:
         return self._opened[1]
 
     async def take(self, claimed: Claimed[pb.CeremonyEvent]) -> None:
-        # The coordinator could keep the statements back, for example until the roster has changed.
-        if time.monotonic() - self._asked > _EARLY_SECONDS:
+        if not self._is_fresh():
             return
         event = to_verify(claimed)
         with suppress(KeyquorumError):  # then the custodians are asked again
@@ -152,7 +158,7 @@ class _Early:
             if event.statements and await self._changes.in_force(
                 self.question, digest, as_claimed(StateResponse(statements=event.statements))
             ):
-                self.in_force = digest
+                self._stated = digest
 
 
 class Ceremonies:
@@ -507,13 +513,13 @@ class Ceremonies:
                 actual=made.plan.digest,
             )
         # The coordinator could keep the complete certificate from the custodians.
-        if early is not None and early.in_force != made.digest:
+        if early is not None and not early.has_confirmed(made.digest):
             await self._require_decided(made)
         message = pb.Key(key_id=plan.key_id, epoch=plan.epoch, state="active", certificate=certificate)
         message.stale.extend(made.absent)
         record = record_of(message, made)
         # An order can be sent again, and the coordinator can hold the outcome back, until the epoch is retired.
-        if early is not None and (order or early.in_force != made.digest):
+        if early is not None and (order or not early.has_confirmed(made.digest)):
             (record,) = await all_as_stated(self._connection, self._profile, [record])
         return record
 

@@ -16,7 +16,7 @@ from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.ends import calendar_of
 from keyquorum.admin.status.findings import Finding, find, outlook_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
-from keyquorum.admin.status.keys import import_is_due, older_keys
+from keyquorum.admin.status.keys import import_is_due, unconfirmed_older
 from keyquorum.admin.status.prospects import Judged, ask, judge, prospect_findings
 from keyquorum.admin.status.stated import Stated
 from keyquorum.admin.status.verified import VerifiedEpochs
@@ -202,13 +202,16 @@ async def cluster_status(
     last = certificates.last = await last.updated(message, connection, profile, certificates, stated, patient=patient)
     custodians, keys = last.custodians, last.keys
     reachable = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
-    older, due = tuple[str, ...](), False
+    doubted, older, due = set[tuple[str, int]](), tuple[str, ...](), False
     if stated is not None and reachable:
-        changes = Changes(connection, profile)
-        older, due = await asyncio.gather(older_keys(changes, profile, keys), import_is_due(changes, profile, keys))
+        given = Changes(connection, profile), profile, keys
+        doubted, due = await asyncio.gather(unconfirmed_older(*given), import_is_due(*given))
+        older = tuple(sorted({key.key_id for key in keys if (key.key_id, key.epoch) in doubted and not key.canary}))
+    elif stated is not None:  # the coordinator can invent an outage
+        doubted = await unconfirmed_older(None, profile, keys)
     # A liar and the custodians that missed a rotation before the upgrade could list its predecessor as active.
-    if doubted := set(older):
-        keys = tuple(replace(each, verified=False) if each.active and each.key_id in doubted else each for each in keys)
+    if doubted:
+        keys = tuple(replace(key, verified=False) if (key.key_id, key.epoch) in doubted else key for key in keys)
     of_keys = last.findings
     # A coordinator that names no keys, and passes on no statements, must not look healthy.
     if stated is not None and not reachable:

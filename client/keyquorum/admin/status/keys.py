@@ -26,7 +26,7 @@ from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["KeysStatus", "import_is_due", "older_keys"]
+__all__ = ["KeysStatus", "import_is_due", "unconfirmed_older"]
 
 _SETTLING = 30  # seconds, for the end of a ceremony and for differences between clocks
 _MAX_FETCHED = 50  # keys; if no custodian answers, the status must not verify every certificate
@@ -125,14 +125,17 @@ class KeysStatus:
         return KeysStatus(digest, epochs, custodians, tuple(keys), tuple(findings), settled, lists, list_of)
 
 
-async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealth]) -> tuple[str, ...]:
-    """The keys whose active epoch may be from before the upgrade, unless a quorum states that the ledger has the key,
-    or has imported this epoch as its newest.
+async def unconfirmed_older(
+    changes: Changes | None, profile: Profile, keys: Sequence[KeyHealth]
+) -> set[tuple[str, int]]:
+    """The active epochs that may be from before the upgrade, unless a quorum states them as their keys' newest.
 
-    A profile can lack the roster of an epoch, so only custodians can tell."""
-    records = (each.record for each in keys if each.active and not each.canary)
+    A profile can lack the roster of an epoch, so only custodians can tell. ``changes`` is None if they are away."""
+    records = (each.record for each in keys if each.active)
     older = [each for each in records if each is not None and may_be_older(each, profile)]
-    confirmed = set[str]()
+    doubted = {(each.key_id, each.epoch) for each in older}
+    if changes is None:
+        return doubted
     for first in range(0, len(older), MAX_ASKED // 2):
         some = older[first : first + MAX_ASKED // 2]
         with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
@@ -140,10 +143,13 @@ async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealt
             # For a question about keys, the coordinator does not wait for a custodian that hangs.
             stated = await changes.about_keys(topics, (), (each.key_id for each in some))
             for each in some:
-                imported = imported_newest(stated, each.key_id) == f"{each.epoch}/{each.certificate_sha256}"
-                if imported or stated.decided(key_topic(each.key_id)).digest:
-                    confirmed.add(each.certificate_sha256)
-    return tuple(sorted({each.key_id for each in older if each.certificate_sha256 not in confirmed}))
+                if entered := stated.newest(key_topic(each.key_id)).digest:
+                    is_newest = entered == each.certificate_sha256
+                else:
+                    is_newest = imported_newest(stated, each.key_id) == f"{each.epoch}/{each.certificate_sha256}"
+                if is_newest:
+                    doubted.discard((each.key_id, each.epoch))
+    return doubted
 
 
 async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHealth]) -> bool:
