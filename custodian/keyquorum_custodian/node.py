@@ -81,7 +81,7 @@ from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.data_notices import DataNotices, release_in_words
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
-from keyquorum_custodian.trust.members import require_member
+from keyquorum_custodian.trust.members import require_listed, require_member
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_custodian.trust.team_members import TeamMembers
@@ -403,13 +403,13 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         gate.require_policy,
     )
     ceremonies = Ceremonies(ceremony_seat, policy, config.auto_approve)
+    signers = Owners(config.path(config.owners), partial(require_listed, bulletins)) if roster.cluster_id else owners
+    of_signers = Control(signers, reader.changes, requests := RequestIdentities(config.directory))
     notices = DataNotices(
         store,
-        control,
+        of_signers,
         withdrawn,
-        members=TeamMembers(
-            reader.changes, owners, control, RequestIdentities(config.directory), withdrawn.require_signer
-        ),
+        members=TeamMembers(reader.changes, signers, of_signers, requests, withdrawn.require_signer),
         cluster=config.cluster,
         ledger_decides=bool(roster.cluster_id),
         me=config.id,

@@ -174,6 +174,8 @@ class DataNotices:
                 for each in (signer, *self._control.earlier(name)):
                     self._take_over(notice.key_id, name, _apart(name, each))
             else:
+                # A removed owner could release what this custodian has stored while it could not confirm that owner.
+                may_release = may_release and not (entered_after and self._members.has_left(name))
                 name = _apart(name, signer)
             if may_release or notice.change != DEREGISTER:
                 self._store(notice, name, decided and may_release)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from keyquorum_core.errors import Reason, RefusedError
+from contextlib import suppress
+
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_custodian.trust.bulletins import Bulletins
 
-__all__ = ["require_member"]
+__all__ = ["require_listed", "require_member"]
 
 
 def require_member(bulletins: Bulletins, name: str, request: str) -> None:
@@ -20,6 +22,19 @@ def require_member(bulletins: Bulletins, name: str, request: str) -> None:
             actual=f"version {accepted.version}" if accepted else "no list",
             next_step="Ask the custodian's admin to run `keyquorum-custodian status` and `review`.",
         )
+    _require_staying(bulletins, name, request)
+
+
+def require_listed(bulletins: Bulletins, name: str, request: str) -> None:
+    """As :func:`require_member`, but the list need not be valid now. A change in the ledger is read only once."""
+    with suppress(KeyquorumError):
+        bulletins.find(ADMITTED)  # reads a file that the admin has put there
+    if (name, request) not in (bulletins.last(ADMITTED) or ()):
+        raise RefusedError(Reason.UNKNOWN_OWNER, "the signer is not in this custodian's last list of members")
+    _require_staying(bulletins, name, request)
+
+
+def _require_staying(bulletins: Bulletins, name: str, request: str) -> None:
     # A removal must not wait for a review, or for a decision that the coordinator delays.
     for upcoming in bulletins.upcoming(ADMITTED):
         if (name, request) not in upcoming.value:

@@ -78,6 +78,11 @@ class TeamMembers:
             return False
         return all(Delegations.of(each.content).find(person.name) == found for each in self._changes.kept(tag, leaf))
 
+    def has_left(self, name: str) -> bool:
+        """Whether the ledger's list of members once had this name, and its newest or a kept one lacks it."""
+        lists = self._changes.restricting(Topic(MEMBERS))
+        return bool(self._changes.newest(first_named(name))) and not all(_request_in(each, name) for each in lists)
+
     def was_revoked(self, signer: PublicIdentity, leaf: int, entered_after: int, *, if_unknown: bool = True) -> bool:
         """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""
         try:

@@ -129,4 +129,5 @@ async def test_import_due_without_statements(scene, monkeypatch):
 
         on_wire(monkeypatch, edit)
         s = await c.status()
-        assert s.import_due and not any(k.verified for k in s.keys)
+        assert s.import_due
+        assert not any(k.verified for k in s.keys)

@@ -1,13 +1,14 @@
-"""The coordinator enters a former owner's release together with the end of a waiting period."""
+"""The coordinator enters a former owner's release with the end of a waiting period, or of a list's validity."""
 
 from dataclasses import replace
 
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.offload import at_once
 from tests.adversarial.custodians import test_notices_read_again as r
-from tests.adversarial.custodians.test_notices_read_again import FILE, enter
+from tests.adversarial.custodians.test_notices_read_again import DAY, FILE, enter
 from tests.adversarial.reports.test_notices_at_bad_times import notice
 from tests.adversarial.reports.test_notices_of_revoked_keys import revoking
 from tests.adversarial.reports.test_postponements import due, erased
@@ -119,4 +120,61 @@ def test_owner_that_the_ledger_has_removed(s, together, removed):
     release = notice(c, dora.identity, "dora", "deregister")
     for group in [[release, *words]] if together else [[release], words]:
         enter(c, *group)
+    assert erased(c) == []
+
+
+def members(s, body, life):
+    from keyquorum_core.operators.bulletin import peek_bulletin
+
+    c = s.committee
+    return sign_bulletin(
+        replace(peek_bulletin(s.order("members", body)), expires_at=c.clock.now + life), [c.operator.identity]
+    )
+
+
+@pytest.mark.parametrize("gap", [False, True])
+@pytest.mark.parametrize("what", ["release", "removed"])
+def test_renewal_of_members_is_delayed(s, what, gap):
+    c = s.committee
+    due(c)
+    s.passes(0)
+    dora = s.member("aa")
+    assert all(n.control.identity("dora") == dora.identity.public for n in c.nodes.values())
+    renewal = members(s, {"owner dora": "aa" * 32}, 90 * DAY)  # signed in time
+    if what == "release":
+        enter(c, notice(c, dora.identity, "dora", "register", FILE))
+    s.passes(9990)
+    x = notice(c, dora.identity, "dora", "deregister" if what == "release" else "register", FILE)
+    s.passes(15)
+    for each in (x, renewal) if gap else (renewal, x):
+        enter(c, each)
+    d = r.name_of(x).digest
+    stated = r.ask(c, changes=[d])
+    assert len(stated.valid) == 3
+    assert all(e.decided and not e.held_back for e in stated.valid.values())
+    if what == "removed":
+        enter(c, members(s, {}, 90 * DAY))
+    c.close()
+    c.open_all()
+    s.passes(3 * DAY)
+    if what == "release":
+        assert erased(c) == list(c.ids)
+    else:
+        for n in c.nodes.values():
+            with pytest.raises(KeyquorumError):
+                n.control.identity("dora")
+        enter(c, notice(c, dora.identity, "dora", "deregister"))
+        assert erased(c) == []
+
+
+def test_a_removed_owner_cannot_release_what_it_has_registered_while_unknown(s):
+    c = s.committee
+    due(c)
+    s.passes(0)
+    dora = s.member("aa")
+    s.remove("dora")
+    enter(c, notice(c, dora.identity, "dora", "register", FILE))
+    enter(c, members(s, {}, 90 * DAY))
+    s.passes(10)
+    enter(c, notice(c, dora.identity, "dora", "deregister"))
     assert erased(c) == []
