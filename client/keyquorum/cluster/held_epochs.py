@@ -24,11 +24,11 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS, MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields, loads
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.quorum import Quorum, load_quorum_document
 from keyquorum_protos.v1 import changes_pb2, custodian_pb2
 
-__all__ = ["HeldEpochs", "Listed", "StatedEpoch", "all_epochs", "held_epochs", "is_complete_and_active"]
+__all__ = ["HeldEpochs", "Listed", "StatedEpoch", "all_epochs", "held_epochs", "is_complete_and_active", "require_held"]
 
 _MAX_TERMS: Final = 4096
 _MAX_DOCUMENT: Final = 1 << 17
@@ -197,6 +197,18 @@ async def held_epochs(connection: Connection, profile: Profile) -> HeldEpochs:
     """Ask every custodian for its list. The roster must have a cluster id."""
     reading = await Changes(connection, profile).status((), patient=True, outlook=False)
     return await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})
+
+
+async def require_held(connection: Connection, profile: Profile, custodian: str, key_id: str, epoch: int) -> None:
+    """Raises ``STATE`` unless this custodian states now that it has its seeds of the epoch."""
+    held = await held_epochs(connection, profile)
+    listed = held.lists.get(held.list_of.get(custodian, ""))
+    if listed is None or (key_id, epoch) not in listed.holds:
+        raise StateError(
+            Reason.STATE,
+            f"the ceremony has ended, but {custodian} does not state that it holds epoch {epoch} of key {key_id}",
+            next_step="See `keyquorum cluster status`. If it has lost the seeds again, make a new order.",
+        )
 
 
 async def is_complete_and_active(connection: Connection, profile: Profile, claimed: Sequence[KeyRecord]) -> bool:

@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import TypeVar
 
 from keyquorum_core.changes.statement import Question, Statement
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 
@@ -138,6 +138,14 @@ class Statements:
             return Stated(state.kept, state.kept_means) if state.kept else Stated(state.newest, state.newest_means)
 
         return self.agreed(_words(topic), used)
+
+    def may_be_upgraded(self) -> bool:
+        """For a question about ``ROSTER`` and ``UPGRADED``. Raises ``NO_QUORUM``."""
+        # The coordinator could keep the first roster with an oldest release out of the ledger, and so its mark.
+        return self.agreed(
+            "how the cluster began",
+            lambda each: bool(each.topic(UPGRADED.tag).newest) or not each.topic(ROSTER.tag).newest,
+        )
 
     def is_left_out(self, topic: Topic) -> bool:
         """Whether a custodian keeps a change of this topic that the ledger lacks, and no quorum denies that."""

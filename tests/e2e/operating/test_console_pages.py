@@ -90,7 +90,7 @@ async def test_an_operator_creates_and_rotates_a_key(own):
         await page.get_by_role("textbox", name="Rotate after").fill("90d")  # the name is still there
         await page.get_by_role("checkbox", name="transfer").check()
         await page.get_by_role("button", name="Sign and create").click()
-        await expect(page.get_by_role("status")).to_contain_text("Key web.1 has epoch 1")
+        await expect(page.get_by_role("status")).to_contain_text("Key web.1 got epoch 1")
         await check_looks(page, "key-create")
         wanted = keyquorum.KeyPolicy(rotate_after_seconds=90 * 86400, recoverable=True)
         assert (await client.key("web.1")).policy == wanted
@@ -98,7 +98,7 @@ async def test_an_operator_creates_and_rotates_a_key(own):
         await visit(page, "Keys")
         await page.get_by_role("link", name="Rotate web.1").click()
         await page.get_by_role("button", name="Sign and rotate").click()
-        await expect(page.get_by_role("status")).to_contain_text("Key web.1 has epoch 2")
+        await expect(page.get_by_role("status")).to_contain_text("Key web.1 got epoch 2")
         await check_looks(page, "key-rotate")
         again = await console.http.post("/view/keys/rotate?key=web.1&epoch=1")
         assert (again.status_code, (await client.key("web.1")).epoch) == (409, 2)

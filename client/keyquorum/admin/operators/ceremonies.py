@@ -18,6 +18,7 @@ from functools import partial
 from keyquorum.admin.operators.following import follow
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.held_epochs import require_held
 from keyquorum.cluster.keys import KeyRecord, all_as_stated, fetch_key, get_key, open_certificate, record_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage, silent
@@ -317,6 +318,8 @@ class Ceremonies:
         payload = open_envelope(receipts.get(custodian, b""), REBUILD_RECEIPT_TYPE, identity, "receipt")
         receipt = RebuildReceipt.parse(payload)
         check_rebuilt(plan, receipt)
+        if order and self._profile.roster.cluster_id:  # an order that is sent again gets its old receipt
+            await require_held(self._connection, self._profile, custodian, key_id, plan.epoch)
         key = await get_key(self._connection, self._profile, key_id, plan.epoch)
         return Ended(
             plan.ceremony_id, plan.kind, key_id, plan.epoch, key, (custodian,), receipt.wrong, shown(event).note[:500]
@@ -520,7 +523,12 @@ class Ceremonies:
         record = record_of(message, made)
         # An order can be sent again, and the coordinator can hold the outcome back, until the epoch is retired.
         if early is not None and (order or not early.has_confirmed(made.digest)):
-            (record,) = await all_as_stated(self._connection, self._profile, [record])
+            try:
+                (record,) = await all_as_stated(self._connection, self._profile, [record])
+            except KeyquorumError as error:
+                error.message = f"epoch {plan.epoch} is decided, but its present state is not known: {error.message}"
+                error.next_step = f"Do not order it again. Run `keyquorum key show {plan.key_id}`."
+                raise
         return record
 
     async def _require_near(self, again: CeremonyPlan) -> None:

@@ -19,7 +19,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.report import Needs, Report, absence_outcome, newest_outcome
 from keyquorum_core.changes.agreement import Confirmation, Statements
-from keyquorum_core.changes.topics import UPGRADED, Topic
+from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
@@ -306,7 +306,7 @@ async def _was_upgraded(changes: Changes, profile: Profile) -> bool:
     first = profile.earlier.get(roster.first_roster) if roster.first_roster else roster
     if first is not None:
         return first.version > 1
-    return bool((await changes.read([UPGRADED])).statements.newest(UPGRADED).digest)
+    return (await changes.read([ROSTER, UPGRADED])).statements.may_be_upgraded()
 
 
 def _only_restricts(held: HeldRevocations, after: HeldRevocations | None = None) -> bool:

@@ -18,7 +18,7 @@ from keyquorum.cluster.keys import KeyRecord, fetch_epochs, imported_newest, may
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import MAX_ASKED
-from keyquorum_core.changes.topics import UPGRADED
+from keyquorum_core.changes.topics import ROSTER, UPGRADED
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.legacy.epoch_lists import IMPORTED, old_key
@@ -158,8 +158,10 @@ async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHe
     if profile.roster_of(profile.roster.cluster_id).version == 1:
         return False
     with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
-        stated = await changes.about_keys((UPGRADED, IMPORTED), (), [each.key_id for each in keys[:1] if each.record])
-        return bool(stated.newest(UPGRADED).digest) and not stated.newest(IMPORTED).digest
+        stated = await changes.about_keys(
+            (ROSTER, UPGRADED, IMPORTED), (), [each.key_id for each in keys[:1] if each.record]
+        )
+        return stated.may_be_upgraded() and not stated.newest(IMPORTED).digest
     return True
 
 

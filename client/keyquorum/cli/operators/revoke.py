@@ -236,7 +236,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     from keyquorum.cluster.profile import load_profile
     from keyquorum.cluster.report import in_words
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, peek_bulletin, sign_bulletin
-    from keyquorum_core.revocations import NOTHING, Revocation, Revocations
+    from keyquorum_core.revocations import NOTHING, Revocation, Revocations, changes
     from keyquorum_runtime.disk.files import read_bytes
 
     if wish.offline and wish.out is None:
@@ -307,6 +307,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         in_ledger = all(present.in_ledger.find(wish.target, each) for each in (subject, *also))
         is_listed, already = True, error if present.is_confirmed and in_ledger else None
     if present is not None:
+        if is_listed and (more := changes(present.in_ledger, Revocations.read(made))):
+            show_changes("The list also has these changes", "", more, err=True)
         show_left_out(others, present, made, {(wish.target, each) for each in (subject, *also)})
     if inbox is not None:
         # A new proposal would supersede the one that the others are signing, and lose their signatures.
@@ -316,8 +318,6 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         else:
             made = replace(made, version=max(made.version, inbox.view().next_version(made.kind)))
         item = inbox.add(sign_bulletin(made, [each.identity for each in signers]))
-        if already is not None:  # it can have more of this operator's revocations
-            show_changes(item.title, item.digest, item.changes, err=True)
         # The coordinator could hide that the proposal is complete, and withhold a lift that follows it.
         _end_if(already, _REPEAT if made is previous else _ONCE_SIGNED)
         if as_json:

@@ -42,7 +42,8 @@ def own_revocations(lists: Sequence[Bulletin], present: HeldRevocations, operato
     """What this operator has added to the ledger's list. The coordinator could withhold that, until the operator's
     next list makes it void."""
     in_ledger, given = present.in_ledger, present.lineage.given
-    newest = in_ledger.digest if given else ""  # the first change after an upgrade names no predecessor
+    # The first change after an upgrade names no predecessor.
+    newest = in_ledger.digest if given and given.cluster_id else ""
     direct = (each for each in lists if each.replaces == newest and not is_too_late(each))
     entries = (Revocations.read(each).revoked.values() for each in direct if operator in each.signers)
     return [each for some in entries for each in some if each.name not in in_ledger.revoked]
