@@ -168,25 +168,27 @@ class DataNotices:
         notice = replace(entered.notice, number=latest, until=until)
         # An heir that has lost the name could still sign for the retired identity, and release the next owner's files.
         signer = entered.signer or entered.identity
-        name, may_release = notice.owner, notice.change != REGISTER and self._may_release(entered, leaf, entered_after)
+        name, is_owner = notice.owner, self._is_owner(notice.owner, signer)
+        may_release = notice.change != REGISTER and self._may_release(entered, leaf, entered_after, is_owner=is_owner)
         with self._keystore.transaction():
-            if self._is_owner(name, signer):
+            if is_owner:
                 for each in (signer, *self._control.earlier(name)):
                     self._take_over(notice.key_id, name, _apart(name, each))
             else:
-                # A removed owner could release what this custodian has stored while it could not confirm that owner.
-                may_release = may_release and not (entered_after and self._members.has_left(name))
                 name = _apart(name, signer)
             if may_release or notice.change != DEREGISTER:
                 self._store(notice, name, decided and may_release)
 
-    def _may_release(self, entered: Notice, leaf: int, entered_after: int) -> bool:
+    def _may_release(self, entered: Notice, leaf: int, entered_after: int, *, is_owner: bool) -> bool:
         signer, person = entered.signer or entered.identity, entered.delegate
         # The coordinator could enter a removed key's release together with the end of its transfer.
         if entered_after and self._control.is_retired(signer):
             return False
         # The ledger lacks the revocations that an admin has installed.
         if self._members.was_revoked(signer, leaf, entered_after, if_unknown=False):
+            return False
+        # A removed owner could release what a custodian has stored while it could not confirm that owner.
+        if self._members.had_left(entered.owner, signer, leaf, is_confirmed=is_owner):
             return False
         # A person whom the operators have removed is still in the team's list.
         return person is None or (

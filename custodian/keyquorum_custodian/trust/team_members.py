@@ -1,4 +1,4 @@
-"""Decides whether the person who has signed a change for a team was a member of the cluster then.
+"""Decides whether the signer of a notice, an owner or a person in its team, was a member of the cluster then.
 
 The ledger judges such a change only by the team's own list. A new or restored custodian reads it much later, so the
 operators' list at its leaf counts, not today's.
@@ -7,12 +7,14 @@ operators' list at its leaf counts, not today's.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from keyquorum_core.changes.delegations import Delegations, delegations_topic, sealer
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.standing import first_named, renamed, revoked
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -48,11 +50,7 @@ class TeamMembers:
         """Whether this person was a member when this change entered the ledger in this leaf. False if not known."""
         if self.was_revoked(person.identity, leaf, entered_after):
             return False
-        tag = Topic(MEMBERS).tag
-        in_force = self._changes.at(tag, leaf)
-        # A continuation could leave out the list that has removed the person.
-        lists = [] if in_force is None else [in_force, *self._changes.kept(tag, leaf)]
-        requests = {_request_in(each, person.name) for each in lists}
+        requests = self._requests_at(person.name, leaf)
         if requests and all(self._is_own(request, person, change, leaf) for request in requests):
             return True
         try:
@@ -78,10 +76,40 @@ class TeamMembers:
             return False
         return all(Delegations.of(each.content).find(person.name) == found for each in self._changes.kept(tag, leaf))
 
-    def has_left(self, name: str) -> bool:
-        """Whether the ledger's list of members once had this name, and its newest or a kept one lacks it."""
-        lists = self._changes.restricting(Topic(MEMBERS))
-        return bool(self._changes.newest(first_named(name))) and not all(_request_in(each, name) for each in lists)
+    def had_left(self, name: str, signer: PublicIdentity, leaf: int, *, is_confirmed: bool) -> bool:
+        """Whether the ledger has listed the signer's name before this leaf, but did not list the signer at it.
+
+        ``is_confirmed``: this custodian knows the signer as a present or retired holder of the owner's ``name``."""
+        if self._changes.at(transferred(name).tag, leaf) is not None:
+            if is_confirmed:  # the list can still have the retired identity
+                return False
+            name = self._control.acting_for(name)
+        if self._changes.at(first_named(name).tag, leaf) is None:
+            return False
+        requests = self._requests_at(name, leaf)
+        with suppress(KeyquorumError):
+            if self._owners.identity(name) == signer:
+                own = self._owners.request_of(name)
+                if not own or requests == {own}:  # no list removes an owner that the admin has added
+                    return False
+        return not all(self._may_be_of(each, name, signer, leaf) for each in requests)
+
+    def _requests_at(self, name: str, leaf: int) -> set[str]:
+        tag = Topic(MEMBERS).tag
+        in_force = self._changes.at(tag, leaf)
+        # A continuation could leave out the list that has removed the name.
+        lists = [] if in_force is None else [in_force, *self._changes.kept(tag, leaf)]
+        return {_request_in(each, name) for each in lists}
+
+    def _may_be_of(self, request: str, name: str, signer: PublicIdentity, leaf: int) -> bool:
+        if not request:
+            return False
+        # The operators could have given the name to someone else.
+        if SHA256_HEX.fullmatch(fingerprint := self._requests.of(request)):
+            return fingerprint == signer.fingerprint
+        # A board forgets the requests of former members. Then the name must have had no other request.
+        first = self._changes.at(first_named(name).tag, leaf)
+        return first is not None and first.means == request and self._changes.at(renamed(name).tag, leaf) is None
 
     def was_revoked(self, signer: PublicIdentity, leaf: int, entered_after: int, *, if_unknown: bool = True) -> bool:
         """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""
@@ -101,14 +129,10 @@ class TeamMembers:
 
     def _is_own(self, request: str, person: Delegate, change: OwnerValue, leaf: int) -> bool:
         """Whether the request that had the person's name is the person's."""
-        if not request:
+        if not self._may_be_of(request, person.name, person.identity, leaf):
             return False
-        # The operators could have given the name to someone else.
-        if SHA256_HEX.fullmatch(fingerprint := self._requests.of(request)):
-            return fingerprint == person.identity.fingerprint
-        # A board forgets the requests of former members. Then the name must have had no other request.
-        if self._changes.at(renamed(person.name).tag, leaf) is not None:
-            return False
+        if SHA256_HEX.fullmatch(self._requests.of(request)):
+            return True
         # The person could have had the name by hand before, and the coordinator could hide the next holder's request.
         trusted = self._changes.after(sealer(change.owner, change.identity, person.identity.fingerprint).tag, -1)
         return trusted is not None and self._changes.at(first_named(person.name).tag, trusted.index) is not None

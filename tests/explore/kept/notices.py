@@ -61,7 +61,7 @@ class _Keeper(Custodian):
         super().start()
         control = SimpleNamespace(has_held=lambda *_: True, earlier=lambda _: ())
         unused = dict.fromkeys(("withdrawn", "cluster", "me", "identity"))
-        members = SimpleNamespace(was_revoked=lambda *_, **__: False)
+        members = SimpleNamespace(was_revoked=lambda *_, **__: False, had_left=lambda *_, **__: False)
         notices = DataNotices(self.disk, control, **unused, members=members, ledger_decides=True, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase
         seat = SimpleNamespace(changes=self.changes, keystore=self.disk, now=lambda: NOW)

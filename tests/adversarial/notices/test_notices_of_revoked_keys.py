@@ -9,9 +9,9 @@ from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.adversarial.custodians import test_notices_read_again as r
 from tests.adversarial.custodians.test_notices_read_again import DAY, FILE, enter, show
+from tests.adversarial.notices.test_notices_at_bad_times import notice
+from tests.adversarial.notices.test_postponements import due, erased, said
 from tests.adversarial.promises import test_epochs_in_the_ledger as base
-from tests.adversarial.reports.test_notices_at_bad_times import notice
-from tests.adversarial.reports.test_postponements import due, erased, said
 from tests.support.scenes import transitions as t
 
 

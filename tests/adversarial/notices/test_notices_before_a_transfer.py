@@ -9,9 +9,9 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.offload import at_once
 from tests.adversarial.custodians import test_notices_read_again as r
 from tests.adversarial.custodians.test_notices_read_again import DAY, FILE, enter
-from tests.adversarial.reports.test_notices_at_bad_times import notice
-from tests.adversarial.reports.test_notices_of_revoked_keys import revoking
-from tests.adversarial.reports.test_postponements import due, erased
+from tests.adversarial.notices.test_notices_at_bad_times import notice
+from tests.adversarial.notices.test_notices_of_revoked_keys import revoking
+from tests.adversarial.notices.test_postponements import due, erased
 from tests.support.scenes import transitions as t
 from tests.support.scenes.transfers import PERIOD, DocumentReview, Scene
 

@@ -8,7 +8,7 @@ from keyquorum_core.revocations import Revocation
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.adversarial.custodians import test_notices_read_again as r
 from tests.adversarial.custodians.test_notices_read_again import DAY, FILE, Make, enter, name_of, show
-from tests.adversarial.reports.test_notices_at_bad_times import notice, revocations
+from tests.adversarial.notices.test_notices_at_bad_times import notice, revocations
 from tests.support.scenes import transitions as t
 
 committee = r.committee
