@@ -51,7 +51,8 @@ class TeamMembers:
         if self.was_revoked(person.identity, leaf, entered_after):
             return False
         requests = self._requests_at(person.name, leaf)
-        if requests and all(self._is_own(request, person, change, leaf) for request in requests):
+        # The ledger could lack a list that the admin has installed. Only a newcomer must go by the ledger alone.
+        if not entered_after and requests and all(self._is_own(request, person, change, leaf) for request in requests):
             return True
         try:
             known = self._control.person(person.name)

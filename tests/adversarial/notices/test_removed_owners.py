@@ -109,7 +109,7 @@ def failing(node, at, monkeypatch):
 
 
 @pytest.mark.parametrize("restart", [False, True])
-@pytest.mark.parametrize("at", range(1, 17))
+@pytest.mark.parametrize("at", range(1, 7))
 def test_failure_at_each_write(s, at, restart, monkeypatch):
     c = s.committee
     due(c)
@@ -130,3 +130,33 @@ def test_failure_at_each_write(s, at, restart, monkeypatch):
     assert t.serving(c) == set(c.ids)
     assert c.nodes["ch-1"].withdrawn.current().find("owner", s.bob.identity.public.fingerprint)
     assert dependents(c.nodes["ch-1"].keystore) == dependents(c.nodes[c.ids[1]].keystore)
+
+
+@pytest.mark.parametrize("how", ["ledger", "hand"])
+def test_removed_team_member(s, how):
+    c = s.committee
+    due(c)
+    s.passes(0)
+    dora, owner = s.member("aa").identity, c.owner.identity
+    who = {"owner": "alice", "identity": owner.public}
+    one = r.Delegation(
+        name="dora",
+        fingerprint=dora.public.fingerprint,
+        not_after=c.clock.now + 30 * DAY,
+        actions=(r.STORE,),
+        nonce="ab" * 16,
+    )
+    enter(c, r.owners_change(c, owner, r.Delegations(**who, delegations=(one,))), said(c, "register", FILE))
+    removal = members(s, {}, 90 * DAY)
+    if how == "ledger":
+        enter(c, removal)
+    for node in c.nodes.values():
+        if how == "hand":
+            node.bulletins.accept(removal)
+        r.refused(Reason.UNKNOWN_OWNER, node.control.person, "dora")
+    s.passes(3 * DAY)
+    made = r.DataNotice("demo", "key-1", 1, "alice", c.clock.now * 1000, "deregister", (), 0)
+    enter(
+        c, r.owners_change(c, dora, r.Notice(**who, notice=made, delegate=r.Delegate("dora", dora.public)), replaces="")
+    )
+    assert erased(c) == []

@@ -399,14 +399,14 @@ def test_a_member_whom_only_the_operators_have_removed_gets_no_key_and_releases_
 
 
 @pytest.mark.parametrize("member", ["added by hand", "listed", "removed afterwards", "revoked afterwards"])
-def test_a_member_releases_an_epoch_also_at_a_custodian_that_reads_it_after_her_removal(own, member):
+def test_a_member_releases_an_epoch_unless_a_running_custodian_knows_of_her_removal(own, member):
     if member != "added by hand":
         enter(own.committee, lists_alice(own, "aa" * 32))
     own.delegate(own.person())
     enter(own.committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
     later = [ends_alice(own, member.split()[0])] if member.endswith("afterwards") else []
     enter(own.committee, says(own, own.alice, DEREGISTER, 2), *later)
-    if member == "revoked afterwards":  # the coordinator may have withheld that list, so the team must repeat it
+    if later:  # the coordinator may have withheld that list, so the team must repeat it
         assert needs(own) == [(1, 0)]
         enter(own.committee, says(own, own.hospital, DEREGISTER, 3))
     assert needs(own) == []
