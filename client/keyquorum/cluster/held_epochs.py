@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from typing import Final
@@ -103,8 +103,8 @@ class HeldEpochs:
             else:
                 self._described[name], self.list_of[name] = described, digest
 
-    def epochs(self, wanted: Container[_Where] = ()) -> dict[_Where, StatedEpoch]:
-        """Every epoch that any custodian lists. Its terms are read only if a quorum lists it, or it is ``wanted``."""
+    def epochs(self) -> dict[_Where, StatedEpoch]:
+        """Every epoch that any custodian lists. Its terms are read only if a quorum lists it."""
         versions: dict[_Where, dict[_Facts, dict[str, int]]] = {}
         terms, is_quorum, found = cache(_terms), cache(self._is_quorum), {}
         for name, digest in self.list_of.items():
@@ -119,7 +119,7 @@ class HeldEpochs:
             # The earliest, so that liars cannot hide an erasure that is due.
             retired_at = min(retired[name] for name in ended) if is_retired else 0
             # A liar could list thousands of quorum rules, and each can take a second to compute.
-            template = terms(facts[3]) if is_quorum(tuple(retired)) or where in wanted else None
+            template = terms(facts[3]) if is_quorum(tuple(retired)) else None
             if template is None:
                 found[where] = StatedEpoch(None, verified=False, retired_at=retired_at)
                 continue

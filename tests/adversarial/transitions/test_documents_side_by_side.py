@@ -16,7 +16,7 @@ from keyquorum.admin.operators import bulletins, revocations
 from keyquorum.admin.operators.subjects import resolve
 from keyquorum.cli.operators import revoke as command
 from keyquorum.cluster.changes import Reading
-from keyquorum_core.changes.agreement import Outcome, Stated, Statements
+from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
@@ -520,7 +520,7 @@ def test_a_pilots_file_does_not_get_the_clusters_id_unnoticed(scene, how, cluste
 def fetched(monkeypatch, roster, envelope, earlier=(), mark=""):
     """The coordinator shows this list, and no statement about it. A quorum states the ``mark`` of an upgrade."""
     silence = Reading(Statements(roster, Question("0" * 32, (), (), ""), {}, {}), {})
-    stated = Reading(Mock(newest=lambda _: Stated(mark, "")), {})
+    stated = Reading(Mock(may_be_upgraded=lambda: bool(mark)), {})
     custodians = Mock(ask=AsyncMock(return_value=silence), read=AsyncMock(return_value=stated))
     monkeypatch.setattr(revocations, "Changes", lambda *_: custodians)
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=envelope)))

@@ -79,10 +79,9 @@ class KeysStatus:
                 return replace(self, custodians=custodians)
         claimed = {(each.key_id, each.epoch): each for each in epochs}
         serves = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
-        listed = {} if stated is None else await asyncio.to_thread(stated.epochs, () if serves else claimed)
+        listed = {} if stated is None else await asyncio.to_thread(stated.epochs)
         # Liars could list a real key as a canary, or with a rule that they meet alone. So a certificate must say that.
-        # While no quorum serves, the status fails anyway.
-        doubted = {where: each for where, each in listed.items() if not each.record or (serves and not each.verified)}
+        doubted = {where: each for where, each in listed.items() if not (each.record and each.verified)}
         unlisted = [each for where, each in claimed.items() if where not in listed]
         unlisted += [_as_listed(claimed[where], each) for where, each in doubted.items() if where in claimed]
         wanted = sorted({each.key_id for each in unlisted if each.certificate_digest not in certificates})

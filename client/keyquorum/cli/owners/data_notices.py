@@ -53,7 +53,10 @@ def register(
 def deregister(
     files: _Files = None,
     digest: _Digests = None,
-    everything: Annotated[bool, typer.Option("--all", help="All your files under --key and --epoch.")] = False,
+    everything: Annotated[
+        bool,
+        typer.Option("--all", help="All files under your name, --key and --epoch, also those of earlier identities."),
+    ] = False,
     key: _Key = "",
     epoch: _Epoch = 0,
     profile: output.ProfileOption = None,
