@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 import re
 from collections.abc import Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from functools import cache
 from typing import Final
@@ -135,6 +136,14 @@ class HeldEpochs:
             )
             found[where] = StatedEpoch(record, is_quorum(ended if is_retired else active), retired_at)
         return found
+
+    def undenied(self, shown: AbstractSet[_Where]) -> list[_Where]:
+        """The other epochs that some custodian knows, unless a quorum is unaware of them."""
+        known = {name: self.lists[digest].known for name, digest in self.list_of.items()}
+        others, is_quorum = set[_Where]().union(*known.values()) - shown, cache(self._is_quorum)
+        return sorted(
+            each for each in others if not is_quorum(tuple(name for name in known if each not in known[name]))
+        )
 
     def with_hidden(self, listed: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
         """The coordinator's list of each key's newest epoch, with the keys and later epochs that it left out.

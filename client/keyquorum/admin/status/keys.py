@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, MutableMapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -16,6 +17,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.held_epochs import Listed, StatedEpoch
 from keyquorum.cluster.keys import KeyRecord, fetch_epochs, imported_newest, may_be_older, unproven
 from keyquorum.cluster.profile import Profile
+from keyquorum.data.uses import some_of
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import ROSTER, UPGRADED
@@ -29,7 +31,7 @@ from keyquorum_runtime.rpc.claimed import to_verify
 __all__ = ["KeysStatus", "import_is_due", "unconfirmed_older"]
 
 _SETTLING = 30  # seconds, for the end of a ceremony and for differences between clocks
-_MAX_FETCHED = 50  # keys; if no custodian answers, the status must not verify every certificate
+_MAX_FETCHED = 100  # epochs; if no quorum answers, the status must not verify every certificate
 _TOO_NEW = "no report since this epoch was made"
 _survival = lru_cache(maxsize=256)(survival)  # almost all epochs have the same rule and custodians
 
@@ -85,8 +87,8 @@ class KeysStatus:
         unlisted = [each for where, each in claimed.items() if where not in listed]
         unlisted += [_as_listed(claimed[where], each) for where, each in doubted.items() if where in claimed]
         wanted = sorted({each.key_id for each in unlisted if each.certificate_digest not in certificates})
-        problems: dict[str, KeyquorumError] = {}
-        for key_id in wanted if stated is None or serves else wanted[:_MAX_FETCHED]:
+        problems = {} if stated is None or serves else _not_fetched(wanted, claimed)
+        for key_id in [each for each in wanted if each not in problems]:
             try:
                 for record in to_verify(await fetch_epochs(connection, profile, key_id, patient=patient)):
                     certificates[record.certificate_sha256] = record
@@ -112,16 +114,34 @@ class KeysStatus:
         if listed:
             keys.sort(key=lambda key: (key.key_id, -key.epoch))
         findings = [finding for key in keys for finding in key_findings(key)]
-        findings += idle_findings(keys, profile.quorum)
+        # The coordinator could drop the statements of some holders, and leave the epoch out of its own list.
+        hidden = stated.undenied({(key.key_id, key.epoch) for key in keys}) if stated and serves else []
+        incomplete = {key_id for key_id, _ in hidden}
+        findings += idle_findings([key for key in keys if key.active or key.key_id not in incomplete], profile.quorum)
+        if hidden:
+            names = some_of([f"{key_id} epoch {epoch}" for key_id, epoch in hidden])
+            text = f"the list may be incomplete: some custodians know {names}, and too few deny that"
+            findings.append(Finding(True, "keys", text))
         if len(shown) < len(listed):
             key_id, epoch = min(listed.keys() - shown.keys())
             text = (
                 f"only some custodians list it, and the coordinator does not ({len(listed) - len(shown)} such epochs)"
             )
             findings.append(Finding(False, f"{key_id} epoch {epoch}", text))
-        settled = not any(key.problem or _TOO_NEW in key.lacking.values() for key in keys)
+        settled = not hidden and not any(key.problem or _TOO_NEW in key.lacking.values() for key in keys)
         digest = message.keys_digest[:64]
         return KeysStatus(digest, epochs, custodians, tuple(keys), tuple(findings), settled, lists, list_of)
+
+
+def _not_fetched(wanted: Sequence[str], claimed: Iterable[tuple[str, int]]) -> dict[str, KeyquorumError]:
+    """The keys whose certificates would take too long during an outage."""
+    counts, room, left = Counter(key_id for key_id, _ in claimed), _MAX_FETCHED, dict[str, KeyquorumError]()
+    for key_id in wanted:
+        if counts[key_id] <= room:
+            room -= counts[key_id]
+        else:
+            left[key_id] = StateError(Reason.NO_QUORUM, "its certificate was not fetched, because no quorum answers")
+    return left
 
 
 async def unconfirmed_older(

@@ -1,0 +1,42 @@
+"""The coordinator drops a holder's statement, so that no quorum lists an epoch."""
+
+from keyquorum_custodian.server.calls import description
+from keyquorum_protos.v1.changes_pb2 import StateResponse
+from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
+from tests.adversarial.reports.test_false_stored_headers import on_wire
+
+__all__ = ["older", "scene"]
+
+
+def hiding(monkeypatch, hidden, silent):
+    def edit(request, answer):
+        if type(request).__name__ == "ClusterStatusRequest":
+            for i in reversed(range(len(answer.epochs))):
+                if hidden(answer.epochs[i]):
+                    del answer.epochs[i]
+        for name in silent.split() if isinstance(answer, StateResponse) else ():
+            answer.statements.pop(name, None)
+
+    on_wire(monkeypatch, edit)
+
+
+async def test_a_status_that_may_lack_keys_fails(scene, monkeypatch):
+    honest = description._epoch_list
+    before = honest(scene.committee.nodes["no-1"])
+    monkeypatch.setattr(description, "_epoch_list", lambda n: before if n.config.id == "no-1" else honest(n))
+    await scene.generate("key-2")
+    await scene.generate("key-3")
+    hiding(monkeypatch, lambda each: each.key_id != "key-1", "is-1")
+    async with connect(scene) as c:
+        status = await c.status()
+    assert "key-3 epoch 1" in " ".join(each.text for each in status.findings if each.critical)
+
+
+async def test_status_honest_outage_blames_nobody(scene, monkeypatch):
+    monkeypatch.setattr("keyquorum.admin.status.keys._MAX_FETCHED", 1)
+    await scene.generate("key-2")
+    await scene.down("no-1")
+    await scene.down("is-1")
+    async with connect(scene) as c:
+        status = await c.status()
+    assert [each.about for each in status.findings if "was not fetched" in each.text] == ["key-2 epoch 1"]
