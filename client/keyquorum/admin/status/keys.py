@@ -21,7 +21,7 @@ from keyquorum.data.uses import some_of
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import ROSTER, UPGRADED
-from keyquorum_core.encoding.names import MAX_EPOCHS
+from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.legacy.epoch_lists import IMPORTED, old_key
 from keyquorum_core.survival import survival
@@ -79,7 +79,7 @@ class KeysStatus:
             same = [each.why for each in custodians] == [each.why for each in self.custodians]
             if self.settled and same and list_of == self.list_of:
                 return replace(self, custodians=custodians)
-        claimed = {(each.key_id, each.epoch): each for each in epochs}
+        claimed = {(each.key_id, each.epoch): each for each in epochs if KEY_ID.fullmatch(each.key_id)}
         serves = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
         listed = {} if stated is None else await asyncio.to_thread(stated.epochs)
         # Liars could list a real key as a canary, or with a rule that they meet alone. So a certificate must say that.
@@ -115,12 +115,14 @@ class KeysStatus:
             keys.sort(key=lambda key: (key.key_id, -key.epoch))
         findings = [finding for key in keys for finding in key_findings(key)]
         # The coordinator could drop the statements of some holders, and leave the epoch out of its own list.
-        hidden = stated.undenied({(key.key_id, key.epoch) for key in keys}) if stated and serves else []
+        hidden = stated.undenied(_accounted_for(keys)) if stated and serves else []
         incomplete = {key_id for key_id, _ in hidden}
         findings += idle_findings([key for key in keys if key.active or key.key_id not in incomplete], profile.quorum)
         if hidden:
             names = some_of([f"{key_id} epoch {epoch}" for key_id, epoch in hidden])
-            text = f"the list may be incomplete: some custodians know {names}, and too few deny that"
+            text = (
+                f"the list may be incomplete or wrong: some custodians know {names}, and too few confirm or deny that"
+            )
             findings.append(Finding(True, "keys", text))
         if len(shown) < len(listed):
             key_id, epoch = min(listed.keys() - shown.keys())
@@ -131,6 +133,14 @@ class KeysStatus:
         settled = not hidden and not any(key.problem or _TOO_NEW in key.lacking.values() for key in keys)
         digest = message.keys_digest[:64]
         return KeysStatus(digest, epochs, custodians, tuple(keys), tuple(findings), settled, lists, list_of)
+
+
+def _accounted_for(keys: Sequence[KeyHealth]) -> set[tuple[str, int]]:
+    """The epochs whose rows hide nothing. The coordinator could call an active one retired or destroyed."""
+    found = {(key.key_id, key.epoch) for key in keys if key.verified or key.active}
+    newest = dict(sorted((key.key_id, key.epoch) for key in keys if key.verified or (key.active and key.record)))
+    retired = ((key.key_id, key.epoch) for key in keys if key.state == "retired")
+    return found.union((key_id, epoch) for key_id, epoch in retired if epoch < newest.get(key_id, 0))
 
 
 def _not_fetched(wanted: Sequence[str], claimed: Iterable[tuple[str, int]]) -> dict[str, KeyquorumError]:
