@@ -1,5 +1,7 @@
 """The coordinator drops a holder's statement, so that no quorum lists an epoch."""
 
+import pytest
+
 from keyquorum_custodian.server.calls import description
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
@@ -40,3 +42,22 @@ async def test_status_honest_outage_blames_nobody(scene, monkeypatch):
     async with connect(scene) as c:
         status = await c.status()
     assert [each.about for each in status.findings if "was not fetched" in each.text] == ["key-2 epoch 1"]
+
+
+@pytest.mark.parametrize("state", ["retired", "destroyed"])
+@pytest.mark.parametrize("suffix", ["", "x"])
+async def test_a_false_row_does_not_stand_in_for_an_active_epoch(scene, monkeypatch, state, suffix):
+    """The custodians that answer know the epoch only from the ledger."""
+    name, known = "k" * 64, description._epoch_list(scene.committee.nodes["no-1"])
+    known.lacking.append(f"{name}/1")
+    monkeypatch.setattr(description, "_epoch_list", lambda _: known)
+    await scene.generate(name)
+
+    def edit(request, answer):
+        if type(request).__name__ == "ClusterStatusRequest":
+            (row,) = (each for each in answer.epochs if each.key_id == name)
+            row.key_id, row.state = name + suffix, state
+
+    on_wire(monkeypatch, edit)
+    async with connect(scene) as c:
+        assert any("may be incomplete" in each.text for each in (await c.status()).findings if each.critical)
