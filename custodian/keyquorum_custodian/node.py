@@ -403,13 +403,13 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         gate.require_policy,
     )
     ceremonies = Ceremonies(ceremony_seat, policy, config.auto_approve)
-    signers = Owners(config.path(config.owners), partial(require_listed, bulletins)) if roster.cluster_id else owners
-    of_signers = Control(signers, reader.changes, requests := RequestIdentities(config.directory))
+    listed = Owners(config.path(config.owners), partial(require_listed, bulletins)) if roster.cluster_id else owners
+    of_signers = Control(listed, reader.changes, requests := RequestIdentities(config.directory))
     notices = DataNotices(
         store,
         of_signers,
         withdrawn,
-        members=TeamMembers(reader.changes, signers, of_signers, requests, withdrawn.require_signer),
+        members=TeamMembers(reader.changes, listed, of_signers, requests, withdrawn.require_signer),
         cluster=config.cluster,
         ledger_decides=bool(roster.cluster_id),
         me=config.id,
