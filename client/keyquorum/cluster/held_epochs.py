@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from functools import cache
@@ -117,8 +117,7 @@ class HeldEpochs:
             ended = tuple(name for name, at in retired.items() if at)
             # An epoch counts as active unless that is disproved: a key in trouble must not look unimportant.
             is_retired = is_quorum(ended) or all(all(each.values()) for each in listed.values())
-            # The earliest, so that liars cannot hide an erasure that is due.
-            retired_at = min(retired[name] for name in ended) if is_retired else 0
+            retired_at = _retired_at(retired, ended, is_quorum) if is_retired else 0
             # A liar could list thousands of quorum rules, and each can take a second to compute.
             template = terms(facts[3]) if is_quorum(tuple(retired)) else None
             if template is None:
@@ -243,6 +242,12 @@ async def all_epochs(connection: Connection, profile: Profile, key_id: str) -> t
         return listed
     # An epoch that is left out would keep its stolen seeds after `rekey`, and escape its owner's decisions.
     return await asyncio.to_thread((await held_epochs(connection, profile)).with_hidden_epochs, key_id, listed)
+
+
+def _retired_at(dates: Mapping[str, int], ended: Sequence[str], is_quorum: Callable[[tuple[str, ...]], bool]) -> int:
+    """The latest date that a quorum reaches, or else the earliest. So liars cannot hide an erasure that is due."""
+    names = tuple(sorted(ended, key=dates.__getitem__, reverse=True))
+    return next((dates[name] for at, name in enumerate(names, 1) if is_quorum(names[:at])), dates[names[-1]])
 
 
 def _has_active(listed: Sequence[KeyRecord]) -> bool:

@@ -61,3 +61,22 @@ async def test_a_false_row_does_not_stand_in_for_an_active_epoch(scene, monkeypa
     on_wire(monkeypatch, edit)
     async with connect(scene) as c:
         assert any("may be incomplete" in each.text for each in (await c.status()).findings if each.critical)
+
+
+@pytest.mark.parametrize(("date", "silent"), [(0, "is-1"), (5, "")], ids=["active", "early"])
+async def test_a_liar_does_not_change_a_retired_epoch(scene, monkeypatch, date, silent):
+    honest = description._epoch_list
+
+    def epoch_list(node):
+        listed = honest(node)
+        if node.config.id == "no-1":
+            listed.epochs[0].retired_at = date
+        return listed
+
+    async with connect(scene) as c:
+        made = await c.key_rotate("key-1")
+        monkeypatch.setattr(description, "_epoch_list", epoch_list)
+        hiding(monkeypatch, lambda _: False, silent)
+        status = await c.status()
+    assert status.healthy == (not silent)
+    assert silent or status.keys[1].retired_at >= made.created_at

@@ -136,11 +136,15 @@ class KeysStatus:
 
 
 def _accounted_for(keys: Sequence[KeyHealth]) -> set[tuple[str, int]]:
-    """The epochs whose rows hide nothing. The coordinator could call an active one retired or destroyed."""
-    found = {(key.key_id, key.epoch) for key in keys if key.verified or key.active}
+    """The epochs whose rows hide nothing. The coordinator or a liar could give one a false state."""
     newest = dict(sorted((key.key_id, key.epoch) for key in keys if key.verified or (key.active and key.record)))
-    retired = ((key.key_id, key.epoch) for key in keys if key.state == "retired")
-    return found.union((key_id, epoch) for key_id, epoch in retired if epoch < newest.get(key_id, 0))
+
+    def is_plausible(key: KeyHealth) -> bool:
+        if key.epoch < newest.get(key.key_id, 0):
+            return key.state == "retired" and key.record is not None
+        return key.active
+
+    return {(key.key_id, key.epoch) for key in keys if key.verified or is_plausible(key)}
 
 
 def _not_fetched(wanted: Sequence[str], claimed: Iterable[tuple[str, int]]) -> dict[str, KeyquorumError]:
