@@ -30,6 +30,7 @@ from pathlib import Path
 
 import keyquorum
 from benchmarks.release import KEY, Bench, lift_quota, open_parties
+from benchmarks.scale.growth import until_read
 from benchmarks.support.floor import Floor, percentile
 from benchmarks.support.floor_server import Step, pack_step
 from benchmarks.support.logged import open_logged
@@ -239,6 +240,9 @@ def measure(scratch: Path, *, turns: int = 9, seconds: float = 1.0) -> dict[str,
         try:
             for size in SIZES:
                 _fill(gated.layout, size)
+                gated.start([gated.coordinator])  # custodians release nothing before they have read every leaf
+                asyncio.run(until_read(gated.layout))
+                gated.coordinator.stop()
                 found = asyncio.run(_measure(gated.layout, ungated.layout, scratch / str(size), turns, seconds))
                 out[f"{size}_leaves"] = found
         finally:

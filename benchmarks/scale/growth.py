@@ -57,14 +57,16 @@ async def _p50(call: Callable[[int], Awaitable[object]], count: int) -> float:
     return statistics.median(out)
 
 
-async def _until_read(layout: Layout) -> None:
+async def until_read(layout: Layout) -> None:
     """Waits until all custodians have read the filled ledger, and know that it is decided."""
     async with aio.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
         changes = client._session.changes()
         async with asyncio.timeout(3600):
             while changes is not None:
                 size, stated = (await client.status()).ledger.size, (await changes.ask()).statements.valid
-                if len(stated) == len(MEMBERS) and all(each.decided_size >= size for each in stated.values()):
+                if len(stated) == len(client.profile.quorum.ids) and all(
+                    each.decided_size >= size for each in stated.values()
+                ):
                     return
                 await asyncio.sleep(2)
 
@@ -134,7 +136,7 @@ def measure(scratch: Path, *, scale: float = 1.0) -> dict[str, object]:
                 process.launch()
             for process in (*cluster.custodians.values(), cluster.coordinator):
                 process.wait_ready(600)
-            asyncio.run(_until_read(layout))
+            asyncio.run(until_read(layout))
             cluster.stop()
             starts = {"custodian_start_s": _start(cluster.custodians[MEMBERS[0][0]])}
             for name, _ in MEMBERS[1:]:
@@ -186,7 +188,7 @@ def measure_first_status(scratch: Path) -> dict[str, object]:
     try:
         for process in processes:
             _start(process)
-        asyncio.run(_until_read(layout))
+        asyncio.run(until_read(layout))
         rounds = [_first_status(cluster) for _ in range(5)]
     finally:
         cluster.stop()
