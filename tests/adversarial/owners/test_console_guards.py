@@ -34,7 +34,8 @@ class Liar(FakeCoordinator):
             about = {name: getattr(plan, name) for name in ("ceremony_id", "kind", "key_id", "epoch")}
             signed = sign(self.world.operator, PLAN_TYPE, plan.to_payload())
             message.ceremonies.add(**about, plan=signed, step=text, waiting=[text], created_at=2**63)
-            message.epochs.add(key_id=text, epoch=1, state=text)
+            for key_id in (text, "invented"):  # the client drops a row with an invalid id
+                message.epochs.add(key_id=key_id, epoch=1, state=text)
             message.drills.add(kind=text)
             for each in message.custodians:
                 each.described.version = each.health.last_error = text
