@@ -66,6 +66,8 @@ def main() -> None:
         if name in found[arguments.commit][0]:
             before, now = (_best(name, [each[name] for each in rounds]) for rounds in found.values())
             table.add_row(name, f"{before:g}", f"{now:g}", f"{now / before:.2f}" if before else "")
+        else:  # a figure that the earlier version does not have
+            table.add_row(name, "", f"{_best(name, [each[name] for each in found['present']]):g}", "")
     Console(highlight=False).print(table)
 
 
