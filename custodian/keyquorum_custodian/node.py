@@ -75,6 +75,7 @@ from keyquorum_custodian.transitions.continuation import NewLog
 from keyquorum_custodian.transitions.decisions import Decisions
 from keyquorum_custodian.transitions.rosters import Rosters, keep_handover
 from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.awaited_owners import AwaitedOwners
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_custodian.trust.control import Control
@@ -86,6 +87,7 @@ from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_custodian.trust.team_members import TeamMembers
 from keyquorum_runtime.disk.files import read_bytes
+from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.timestamps import duration, moment
 from keyquorum_runtime.tls.tls_files import TlsFiles
@@ -121,6 +123,7 @@ class Node:
     withdrawn: Withdrawn
     gate: Gate
     owners: Owners
+    awaited_owners: AwaitedOwners
     control: Control
     waiting: WaitingPeriods
     data_notices: DataNotices
@@ -213,6 +216,7 @@ class Node:
             )
         self.owners.all()
         out += [f"owner file {name} is skipped: {problem}" for name, problem in sorted(self.owners.broken.items())]
+        out += self.awaited_owners.warnings()
         if (renewal := prepared(self.config, self.keystore)) is not None:
             fingerprint = renewal.card.custodian.identity.fingerprint
             out.append(
@@ -354,6 +358,8 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     withdrawn = Withdrawn(bulletins, leases, store, older_list.require_known)
     canary = Canary()
     owners = Owners(config.path(config.owners), partial(require_member, bulletins))
+    awaited_owners = AwaitedOwners(bulletins, owners, JoiningStore(config.directory))
+    reader.changes.held_back.append(awaited_owners.held_back)
     control = Control(owners, reader.changes, RequestIdentities(config.directory))
     gate = Gate(
         config.id,
@@ -458,6 +464,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         withdrawn=withdrawn,
         gate=gate,
         owners=owners,
+        awaited_owners=awaited_owners,
         control=control,
         waiting=waiting,
         data_notices=notices,

@@ -4,6 +4,7 @@
 - ``ledger_documents``: takes the operators' documents from the ledger
 - ``review``: whether this custodian's admin has approved a document
 - ``members``: whether the list of members has an owner
+- ``awaited_owners``: the listed owners whose keys have not come yet
 - ``owners``: operators, owners and hardware, read from files
 - ``control``: which identity controls an owner's name, and what it has inherited
 - ``holders``: who has had an owner's name, and when

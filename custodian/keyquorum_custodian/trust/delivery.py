@@ -17,10 +17,12 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document, listed_owners, read_members
 from keyquorum_core.joining.register import Register
 from keyquorum_custodian.config import CustodianConfig, load_config
+from keyquorum_custodian.trust.awaited_owners import ADDED
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners, add_owner
 from keyquorum_custodian.trust.review import BOARD, DocumentReview
+from keyquorum_runtime.disk.file_stamps import Stamp, stamp_of
 from keyquorum_runtime.joining.differences import differences
 from keyquorum_runtime.joining.install import content_of, install_roster, replaces
 from keyquorum_runtime.joining.member import Member
@@ -30,8 +32,8 @@ from keyquorum_runtime.system.logs import logger, report
 __all__ = ["Delivery", "follow_board"]
 
 _POLL_SECONDS: Final = 3.0
+_STEP_SECONDS: Final = 0.1
 _BULLETINS: Final = ("reference-values", "inventory", "revocations", "issuers", MEMBERS)
-_ADDED: Final = "added owners"
 _POLICIES: Final = (CUSTODIANS_POLICY, "export-list", "sanctions-list")
 
 
@@ -84,6 +86,13 @@ class Delivery:
         from_ledger = [each.digest for each in self._review.from_ledger()]
         return self.member.shown, self._memory.get("decided"), content_of(self._review.file(MEMBERS)), from_ledger
 
+    def members_stamp(self) -> Stamp | None:
+        """Changes when the custodian accepts a list of members."""
+        try:
+            return stamp_of(self._review.file(MEMBERS))
+        except OSError:
+            return None
+
     def _new(self, register: Register) -> list[Document]:
         config = self._config
         slots = _BULLETINS + (_POLICIES if config.policy_signers == config.operators else ())
@@ -135,10 +144,10 @@ class Delivery:
             for file in sorted(folder.glob("*.json")):
                 file.unlink()
                 logger().warning("an owner from the backup counts only if the list of members has it", owner=file.stem)
-        elif not self._memory.get(_ADDED):
+        elif not self._memory.get(ADDED):
             # The board would add the owners again that this custodian's admin has removed.
             gone = sorted(each for each in listed_owners(members.body) if not (folder / f"{each[0]}.json").exists())
-            self._memory.note(**{_ADDED: json.dumps([digest for _, digest in gone]).encode()})
+            self._memory.note(**{ADDED: json.dumps([digest for _, digest in gone]).encode()})
             for name, _ in gone:
                 logger().warning("the backup lacks a listed owner, so only `owner add` adds it", owner=name)
 
@@ -152,7 +161,7 @@ class Delivery:
         entries, listed = read_members(members.body), {digest for _, digest in owners}
         # By the digest of the request: the files of release 0.2, which do not name it.
         unnamed: dict[str, str] = json.loads(self._memory.get("owners") or "{}")
-        added = listed.intersection(json.loads(self._memory.get(_ADDED) or "[]"))
+        added = listed.intersection(json.loads(self._memory.get(ADDED) or "[]"))
         for digest, name in (*unnamed.items(), *((d, name) for name, d in Owners(folder).requests().items())):
             if (name, digest) not in owners:
                 (folder / f"{name}.json").unlink(missing_ok=True)
@@ -171,7 +180,7 @@ class Delivery:
                         raise
                     logger().error("an admitted owner was not added", **error.as_dict())
         left = {digest: name for digest, name in unnamed.items() if digest in listed - added}
-        self._memory.note(owners=json.dumps(left).encode(), **{_ADDED: json.dumps(sorted(added)).encode()})
+        self._memory.note(owners=json.dumps(left).encode(), **{ADDED: json.dumps(sorted(added)).encode()})
 
     def _note_identities(self, register: Register, new: set[str], members: Document) -> None:
         """An owner keeps its keys when it joins, also if it has joined before or was added by hand."""
@@ -196,6 +205,7 @@ def follow_board(config: CustodianConfig, new_roster: Callable[[], object]) -> N
 def _follow(delivery: Delivery, new_roster: Callable[[], object]) -> None:
     member, done, said = delivery.member, None, ""
     while True:
+        members = delivery.members_stamp()
         try:
             try:
                 member.look()
@@ -213,4 +223,7 @@ def _follow(delivery: Delivery, new_roster: Callable[[], object]) -> None:
             said = error.message
         except Exception as error:
             report("following the board", secrets.token_hex(8), error)
-        time.sleep(_POLL_SECONDS)
+        # The operators' command waits until a new list's owners are installed.
+        end = time.monotonic() + _POLL_SECONDS
+        while time.monotonic() < end and delivery.members_stamp() == members:
+            time.sleep(_STEP_SECONDS)

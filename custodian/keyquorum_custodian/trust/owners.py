@@ -90,6 +90,15 @@ class Owners:
         self._refresh(tuple(self._stamps))
         return self._requests
 
+    def without_file(self, listed: frozenset[tuple[str, str]]) -> frozenset[tuple[str, str]]:
+        """Of these names and requests, those with no file from that request or the admin. Raises like :meth:`all`."""
+        self._refresh(tuple(name for name, _ in listed))
+        return frozenset(
+            (name, request)
+            for name, request in listed
+            if name not in self._identities or self._requests.get(name, request) != request
+        )
+
     def request_of(self, name: str) -> str:
         """The digest of this owner's request, according to the last look at the files. Empty unless its file is from
         the board."""

@@ -17,7 +17,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.report import Needs, absence_outcome, newest_outcome, not_known
-from keyquorum_core.changes.agreement import Confirmation
+from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, Statements
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError
@@ -34,6 +34,8 @@ SLOTS: Final = {
 }
 """The topic of each slot of the operators' changes."""
 _TOPICS: Final = tuple(SLOTS.values())
+_COPY_SECONDS: Final = 5
+"""How long custodians may take to copy the keys of a decided list's new owners from the board."""
 _PAUSE_SECONDS: Final = 0.25
 _idle_loops: Final[dict[int, list[asyncio.AbstractEventLoop]]] = defaultdict(list)  # by process
 
@@ -64,12 +66,15 @@ def outcomes(
     digests, absent, end = tuple(digests), tuple(absent), time.monotonic() + seconds
 
     async def read(changes: Changes) -> dict[str, Confirmation]:
+        copied_by = end
         while True:
             statements = (await changes.ask((*_TOPICS, ROSTER), digests)).statements
             found = {each: newest_outcome(statements, each) for each in digests}
             found |= {slot: absence_outcome(statements, SLOTS[slot]) for slot in absent}
             if all(map(Needs.DECISION.is_met_by, found.values())):
-                return found
+                copied_by = min(copied_by, time.monotonic() + _COPY_SECONDS)
+                if time.monotonic() >= copied_by or not _holds_members_back(statements, found):
+                    return found
             if not (statements.valid or restarts) or time.monotonic() >= end:
                 return found
             await asyncio.sleep(_PAUSE_SECONDS)
@@ -81,6 +86,11 @@ def outcomes(
             if not restarts or time.monotonic() >= end:
                 return {each: not_known("no answer", error.message) for each in (*digests, *absent)}
         time.sleep(_PAUSE_SECONDS)
+
+
+def _holds_members_back(statements: Statements, found: dict[str, Confirmation]) -> bool:
+    newest = {each.topic(SLOTS[MEMBERS].tag).newest for each in statements.valid.values()}
+    return any(HELD_BACK in found[digest].missing.values() for digest in newest & found.keys())
 
 
 def _ask(path: Path, question: Callable[[Changes], Awaitable[T]]) -> T:
