@@ -64,6 +64,8 @@ class TransferRecord:
     """Whether the heir has accepted it. Until then it waits, also after ``earliest``."""
     digest: str = ""
     """Of the change, if it waits."""
+    ending: bool = False
+    """Whether it waits only until its end is decided. Custodians serve neither identity under the name meanwhile."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
@@ -78,7 +80,7 @@ class OwnerRecord:
     controller: str
     """The own name of the owner that acts for this name."""
     fingerprint: str
-    """Of that owner's identity. Empty if it is revoked or removed."""
+    """Of that owner's identity. Empty if it is revoked or removed, and while a transfer is ``ending``."""
     transfers: tuple[TransferRecord, ...]
     """Those that are done, the oldest first, and then those that wait."""
 
@@ -101,11 +103,12 @@ class TransferMethods:
         changes = self._changes()
         name = self._session.profile.principal("owner").name if name is None else name
         check(PRINCIPAL, name, "owner name")
-        steps = await steps_of(changes, name)
+        # The coordinator could end a transfer only in a fork.
+        steps = await steps_of(changes, name, decided=True)
         for _ in range(_READINGS):
             found, before = await self._owner_after(name, steps), steps
             # The coordinator could end a transfer meanwhile, which would be shown neither as done nor as waiting.
-            steps = await steps_of(changes, name)
+            steps = await steps_of(changes, name, decided=True)
             if steps == before:
                 return found
         raise UnavailableError(Reason.NO_QUORUM, f"the transfers of {name} keep changing", next_step="Try again.")
@@ -114,6 +117,7 @@ class TransferMethods:
         profile, changes, present = self._session.profile, self._changes(), await self._fingerprint_of(name)
         # Custodians do not name an owner that is revoked or removed, but its transfer can wait.
         candidates = {present, *(step.heir_fingerprint for _, step in steps[-1:])} - {""}
+        candidates |= {giver for giver, step in await steps_of(changes, name) if (giver, step) not in steps}
         if profile.operator is not None:
             candidates |= {*await stated_owners(self._session, name), *shown(await claimed_owners(self._session, name))}
         if profile.owner is not None and name == profile.owner.name and not profile.owner.actor:
@@ -333,16 +337,19 @@ class TransferMethods:
             waiting.topic(digest),
         )
         statements = (await changes.ask([mark, acceptance_topic(digest)], [digest])).statements
-        state, earliest = "cancelled", 0
+        state, earliest, ending = "cancelled", 0, False
         if statements.newest(mark).means == waiting.OVER:
-            state = "done"
+            ending = statements.decided(mark).means != waiting.OVER
+            state = "waiting" if ending else "done"
         elif statements.agreed("whether the transfer waits", lambda each: digest in each.waiting):
             state = "waiting"
             earliest = -statements.reached(lambda each: -(each.waiting.get(digest) or LAST_SECOND))
+        if not statements.reached(lambda each: digest in each.decided):
+            _LOG.warning("warning: the last change to the transfers of %s is not decided yet", value.owner)
         facts = value.owner, fingerprint, value.heir, value.heir_fingerprint, value.by_operators
         accepted = bool(statements.newest(acceptance_topic(digest)).digest)
         earliest = earliest if earliest < LAST_SECOND else 0
-        return TransferRecord(*facts, state, earliest, accepted, digest if state == "waiting" else "")
+        return TransferRecord(*facts, state, earliest, accepted, digest if state == "waiting" else "", ending)
 
 
 async def _warn_of_lost_name(changes: Changes, value: Transfer) -> None:

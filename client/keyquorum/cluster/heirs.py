@@ -38,17 +38,24 @@ async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
     return await follow_stated(walk_steps(fingerprint), partial(_meaning, changes))
 
 
-async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
-    """The transfers that lead to the owner that controls this name, each with the identity that it retired."""
-    from keyquorum_core.changes.transfers import transferred
+async def steps_of(changes: Changes, name: str, *, decided: bool = False) -> list[tuple[str, Step]]:
+    """The transfers that lead to the owner that controls this name, each with the identity that it retired.
 
-    first = await _meaning(changes, transferred(name))
-    steps = await steps_from(changes, first) if first else []
+    With ``decided``, only those that no fork can undo."""
+    from keyquorum_core.changes.transfers import follow_stated, transferred, walk_steps
+
+    meaning = partial(_decided_meaning if decided else _meaning, changes)
+    first = await meaning(transferred(name))
+    steps = await follow_stated(walk_steps(first), meaning) if first else []
     return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
 
 
 async def _meaning(changes: Changes, mark: Topic) -> str:
     return (await changes.read([mark])).statements.newest(mark).means
+
+
+async def _decided_meaning(changes: Changes, mark: Topic) -> str:
+    return (await changes.read([mark])).statements.decided(mark).means
 
 
 async def _holders(changes: Changes, name: str, *, of_any_heir: bool = False) -> list[list[str]]:

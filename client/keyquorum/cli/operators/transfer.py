@@ -51,7 +51,8 @@ def show(
         output.emit(found.as_dict())
         return
     rows = [("name", found.name), ("controlled by", found.controller)]
-    output.table("", ("", ""), [*rows, ("fingerprint", found.fingerprint or "none: it is revoked or removed")])
+    why = "a transfer is ending" if any(each.ending for each in found.transfers) else "it is revoked or removed"
+    output.table("", ("", ""), [*rows, ("fingerprint", found.fingerprint or f"none: {why}")])
     for each in found.transfers:
         output.line(_in_words(each))
         _ask_the_heir(each)
@@ -226,6 +227,8 @@ def _in_words(found: TransferRecord) -> str:
     what = f"The {'operators' if found.by_operators else 'owner'} signed a transfer of {what}."
     if found.state != "waiting":
         return f"{what} It is {found.state}."
+    if found.ending:
+        return f"{what} Its period is over, but that is NOT DECIDED yet. Do not revoke either identity before then."
     what += f" {found.heir} has {'accepted it' if found.accepted else 'NOT ACCEPTED it yet'}."
     if not found.earliest:
         return f"{what} Too few custodians count its waiting period; `keyquorum cluster status` says why."

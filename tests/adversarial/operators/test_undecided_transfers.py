@@ -1,0 +1,62 @@
+"""The coordinator ends a transfer's period, and keeps that from being decided."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.admin.transfers import TransferMethods
+from keyquorum.cli.operators.transfer import _in_words
+from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.operators.bulletin import sign_bulletin
+from tests.support.scenes import transfers
+from tests.support.scenes.changes import enter, signed_statements
+
+
+def client(committee, names):
+    def reading(question):
+        contents = {name_of(each).digest: each for each in committee.ledger.contents.values()}
+        found = Statements(committee.roster, question, signed_statements(committee, question, names), {})
+        return SimpleNamespace(statements=found, content=lambda stated: contents[stated.digest])
+
+    async def read(topics, changes=(), contents=False):
+        return reading(Question("0" * 32, tuple(sorted(each.tag for each in topics)), tuple(changes)))
+
+    async def about_owner(name):
+        return reading(Question("0" * 32, owner=name))
+
+    changes = SimpleNamespace(read=read, ask=read, about_owner=about_owner)
+    return TransferMethods(
+        SimpleNamespace(changes=lambda _: changes, profile=SimpleNamespace(operator=None, owner=None))
+    )
+
+
+@pytest.fixture
+def made(tmp_path):
+    made = transfers.Scene(tmp_path / "committee")
+    made.announce()
+    yield made
+    made.committee.close()
+
+
+def test_a_transfer_is_done_only_when_its_end_is_decided(made):
+    committee, two = made.committee, list(made.committee.ids)[:2]
+    made.passes(transfers.PERIOD)
+    enter(committee, *made.offers(), names=two, cosigners=two)
+    found = asyncio.run(client(committee, two).owner("hospital"))
+    assert (found.controller, [each.state for each in found.transfers]) == ("hospital", ["waiting"])
+    assert "NOT DECIDED" in _in_words(found.transfers[0])
+    made.passes(1)
+    found = asyncio.run(client(committee, two).owner("hospital"))
+    assert (found.controller, [each.state for each in found.transfers]) == ("bob", ["done"])
+
+
+def test_an_undecided_cancellation_gives_a_warning(made, caplog):
+    committee, two = made.committee, list(made.committee.ids)[:2]
+    change = Transfer("hospital", made.hospital.identity.public).change(committee.roster, int(committee.clock()))
+    enter(committee, sign_bulletin(change, [made.hospital.identity]), names=two, cosigners=two)
+    assert asyncio.run(client(committee, two).owner("hospital")).transfers == ()
+    assert "not decided yet" in caplog.text
