@@ -82,7 +82,7 @@ from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.data_notices import DataNotices, release_in_words
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
-from keyquorum_custodian.trust.members import require_listed, require_member
+from keyquorum_custodian.trust.members import require_listed, require_member, require_not_removed
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_custodian.trust.team_members import TeamMembers
@@ -357,10 +357,12 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     )
     withdrawn = Withdrawn(bulletins, leases, store, older_list.require_known)
     canary = Canary()
-    owners = Owners(config.path(config.owners), partial(require_member, bulletins))
+    requests = RequestIdentities(config.directory)
+    not_removed = partial(require_not_removed, bulletins, reader.changes, requests)
+    owners = Owners(config.path(config.owners), partial(require_member, bulletins), not_removed)
     awaited_owners = AwaitedOwners(bulletins, owners, JoiningStore(config.directory))
     reader.changes.held_back.append(awaited_owners.held_back)
-    control = Control(owners, reader.changes, RequestIdentities(config.directory))
+    control = Control(owners, reader.changes, requests)
     gate = Gate(
         config.id,
         roster_expires_at=roster.expires_at,
@@ -409,8 +411,12 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         gate.require_policy,
     )
     ceremonies = Ceremonies(ceremony_seat, policy, config.auto_approve)
-    listed = Owners(config.path(config.owners), partial(require_listed, bulletins)) if roster.cluster_id else owners
-    of_signers = Control(listed, reader.changes, requests := RequestIdentities(config.directory))
+    listed = (
+        Owners(config.path(config.owners), partial(require_listed, bulletins), not_removed)
+        if roster.cluster_id
+        else owners
+    )
+    of_signers = Control(listed, reader.changes, requests)
     notices = DataNotices(
         store,
         of_signers,

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from keyquorum_custodian.cli.options import Directory, Json
 from keyquorum_runtime.terminal.refusals import refusals
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["owner_add", "owner_list"]
 
@@ -37,11 +34,12 @@ def owner_add(
         config = load_config(directory)
         public = read_bytes(file, "the owner's public identity")
         name, identity = add_owner(config.path(config.owners), public, canary=canary)
-        # An owner from the board still needs the list of members, but earlier lists no longer limit its keys.
-        if request := Owners(config.path(config.owners)).requests().get(name):
-            members = DocumentReview(config).installed(MEMBERS)
-            if members is not None and (name, request) in listed_owners(members.body):
-                RequestIdentities(config.directory).note_by_hand(name, members.digest)
+        if (members := DocumentReview(config).installed(MEMBERS)) is not None:
+            notes, listed = RequestIdentities(config.directory), dict(listed_owners(members.body)).get(name)
+            notes.note_added(name, listed or members.digest)
+            # An owner from the board still needs the list of members, but earlier lists no longer limit its keys.
+            if listed and Owners(config.path(config.owners)).requests().get(name) == listed:
+                notes.note_by_hand(name, members.digest)
         if as_json:
             typer.echo(json.dumps({"owner": name, "fingerprint": identity.fingerprint, "canary": canary}))
         else:

@@ -37,7 +37,7 @@ class AwaitedOwners:
     def warnings(self) -> list[str]:
         names = self._names()
         shown = ", ".join(names[:_NAMES_SHOWN]) + " and others" * (len(names) > _NAMES_SHOWN)
-        text = f"the keys of these listed owners have not come from the coordinator's board: {shown}"
+        text = f"these listed owners' keys are not on the board, or the admin has added other keys for them: {shown}"
         return [text] if names else []
 
     def _names(self) -> list[str]:

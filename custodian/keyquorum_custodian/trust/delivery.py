@@ -6,16 +6,20 @@ reads them. Changes are the exception: the custodian takes them from the ledger 
 
 from __future__ import annotations
 
+import base64
 import json
 import secrets
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document, listed_owners, read_members
 from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.request import JoinRequest
 from keyquorum_custodian.config import CustodianConfig, load_config
 from keyquorum_custodian.trust.awaited_owners import ADDED
 from keyquorum_custodian.trust.bulletins import replace_file
@@ -34,6 +38,7 @@ __all__ = ["Delivery", "follow_board"]
 _POLL_SECONDS: Final = 3.0
 _STEP_SECONDS: Final = 0.1
 _BULLETINS: Final = ("reference-values", "inventory", "revocations", "issuers", MEMBERS)
+_WITH_OWNER: Final = ("owner", "coordinator")
 _POLICIES: Final = (CUSTODIANS_POLICY, "export-list", "sanctions-list")
 
 
@@ -67,8 +72,7 @@ class Delivery:
     def install(self, new_roster: Callable[[], object] = lambda: None) -> None:
         """Installs the approved documents. The roster is last, so that a problem with it delays no revocation."""
         config, register = self._config, self.register()
-        if not self._review.file(MEMBERS).exists() and (noted := self._memory.get(MEMBERS)):
-            replace_file(self._review.file(MEMBERS), noted)
+        self._upgrade_members()
         self._sort_restored_owners()
         new = self._new(register)
         for document in new:
@@ -84,14 +88,28 @@ class Delivery:
     def state(self) -> object:
         """A value that changes whenever :meth:`install` or :meth:`waiting` may have something new."""
         from_ledger = [each.digest for each in self._review.from_ledger()]
-        return self.member.shown, self._memory.get("decided"), content_of(self._review.file(MEMBERS)), from_ledger
+        owners = _stamp(self._config.path(self._config.owners))  # the admin may have removed a file that was in the way
+        return (
+            self.member.shown,
+            self._memory.get("decided"),
+            content_of(self._review.file(MEMBERS)),
+            from_ledger,
+            owners,
+        )
 
     def members_stamp(self) -> Stamp | None:
         """Changes when the custodian accepts a list of members."""
-        try:
-            return stamp_of(self._review.file(MEMBERS))
-        except OSError:
-            return None
+        return _stamp(self._review.file(MEMBERS))
+
+    def upgrade_owners(self) -> None:
+        """Puts the owners' files of release 0.2 under the list of members. This needs no answer from the board."""
+        if json.loads(self._memory.get("owners") or "{}"):
+            self._upgrade_members()
+            self._install_owners(self.register())
+
+    def _upgrade_members(self) -> None:
+        if not self._review.file(MEMBERS).exists() and (noted := self._memory.get(MEMBERS)):
+            replace_file(self._review.file(MEMBERS), noted)
 
     def _new(self, register: Register) -> list[Document]:
         config = self._config
@@ -147,6 +165,8 @@ class Delivery:
         elif not self._memory.get(ADDED):
             # The board would add the owners again that this custodian's admin has removed.
             gone = sorted(each for each in listed_owners(members.body) if not (folder / f"{each[0]}.json").exists())
+            # The coordinator could withhold a request until the backup is made.
+            gone = [each for each in gone if RequestIdentities(config.directory).is_known(each[1])]
             self._memory.note(**{ADDED: json.dumps([digest for _, digest in gone]).encode()})
             for name, _ in gone:
                 logger().warning("the backup lacks a listed owner, so only `owner add` adds it", owner=name)
@@ -162,18 +182,19 @@ class Delivery:
         # By the digest of the request: the files of release 0.2, which do not name it.
         unnamed: dict[str, str] = json.loads(self._memory.get("owners") or "{}")
         added = listed.intersection(json.loads(self._memory.get(ADDED) or "[]"))
+        new = listed - added
         for digest, name in (*unnamed.items(), *((d, name) for name, d in Owners(folder).requests().items())):
             if (name, digest) not in owners:
                 (folder / f"{name}.json").unlink(missing_ok=True)
             elif not (folder / f"{name}.json").exists():
                 added.add(digest)
-        self._note_identities(register, listed - added, members)
+        self._note_identities(register, new, members)
         for digest in listed - added:
             request = register.requests.get(digest)
             # Operators read the name in the list. The request must not give its keys another name or role.
-            if request is not None and request.role in ("owner", "coordinator") and entries.get(str(request)) == digest:
+            if request is not None and request.role in _WITH_OWNER and entries.get(str(request)) == digest:
                 try:
-                    add_owner(folder, request.parts["public"], canary=request.role != "owner", request=digest)
+                    add_owner(folder, _public_file(request), canary=request.role != "owner", request=digest)
                     added.add(digest)
                 except KeyquorumError as error:
                     if error.reason is Reason.STORAGE:
@@ -184,7 +205,7 @@ class Delivery:
 
     def _note_identities(self, register: Register, new: set[str], members: Document) -> None:
         """An owner keeps its keys when it joins, also if it has joined before or was added by hand."""
-        requests = [each for each in register.requests.values() if each.role == "owner"] if new else []
+        requests = [each for each in register.requests.values() if each.role in _WITH_OWNER] if new else []
         people = {each.person for each in requests if each.digest in new}
         identities = RequestIdentities(self._config.directory)
         for request in (each for each in requests if each.person in people):
@@ -194,6 +215,20 @@ class Delivery:
         for request in (each for each in requests if each.digest in new and (each.name, each.digest) in listed):
             if files.get(request.name) == request.person[1] and not known.request_of(request.name):
                 identities.note_by_hand(request.name, members.digest)
+
+
+def _stamp(path: Path) -> Stamp | None:
+    try:
+        return stamp_of(path)
+    except OSError:
+        return None
+
+
+def _public_file(request: JoinRequest) -> bytes:
+    """Only what the request's parser has checked. Another member in it must not keep a list from coming into force."""
+    name, identity = request.person
+    encoded = base64.b64encode(identity.to_bytes()).decode()
+    return json.dumps({"name": name, "role": "owner", "identity": encoded}).encode()
 
 
 def follow_board(config: CustodianConfig, new_roster: Callable[[], object]) -> None:
@@ -208,6 +243,9 @@ def _follow(delivery: Delivery, new_roster: Callable[[], object]) -> None:
         members = delivery.members_stamp()
         try:
             try:
+                if done is None:  # the coordinator could delay its answer
+                    with suppress(KeyquorumError):  # `install` reports it
+                        delivery.upgrade_owners()
                 member.look()
             finally:  # a reviewed document is installed even if the board is down
                 state = delivery.state()

@@ -18,7 +18,7 @@ from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["REQUESTS", "Holder", "RequestIdentities", "holders_of"]
+__all__ = ["REQUESTS", "Holder", "RequestIdentities", "holders_of", "possible_entry"]
 
 REQUESTS: Final = "requests"
 """A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""
@@ -28,7 +28,9 @@ class RequestIdentities:
     """The fingerprint in each owner's request, in a file with the request's digest as its name. The digest covers the
     identity, so it does not matter who has shown the request.
 
-    ``NAME.by-hand`` has the digest of a list of members whose owner of this name the admin has also added by hand."""
+    ``NAME.by-hand`` has the digest of a list of members whose owner of this name the admin has also added by hand.
+    ``NAME.added`` is from the last ``owner add``: it has the name's request in the accepted list, or else that list's
+    digest."""
 
     def __init__(self, directory: Path) -> None:
         self._folder = directory / REQUESTS
@@ -41,6 +43,17 @@ class RequestIdentities:
     def of(self, digest: str) -> str:
         """The fingerprint. For an unknown request it is a text that no other request has."""
         return self._read(digest) or f"request {digest}"
+
+    def is_known(self, digest: str) -> bool:
+        return bool(self._read(digest))
+
+    def note_added(self, name: str, digest: str) -> None:
+        """Raises ``STORAGE``."""
+        replace_file(self._folder / f"{name}.added", digest.encode())
+
+    def added(self, name: str) -> str:
+        """The digest of that request or list, or an empty text."""
+        return self._read(f"{name}.added")
 
     def note_by_hand(self, name: str, members: str) -> None:
         """Raises ``STORAGE``."""
@@ -80,6 +93,21 @@ def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> li
         for index, (since, _, who) in enumerate(found)
         if index == 0 or found[index - 1][2] != who
     ]
+
+
+def possible_entry(name: str, fingerprint: str, changes: Changes, identities: RequestIdentities) -> InForce | None:
+    """The mark of the first request that may have this identity, and was listed at or after the last ``owner add``."""
+    marks = _marks(name, changes)
+    if marks and (added := identities.added(name)):
+        unlisted_at = changes.index_of(added)
+        if unlisted_at is None:
+            marks = marks[next((at for at, each in enumerate(marks) if each.means == added), 0) :]
+        else:
+            marks = [each for each in marks if each.index > unlisted_at]
+    for mark in marks:
+        if not identities.is_known(mark.means) or identities.of(mark.means) == fingerprint:
+            return mark
+    return None
 
 
 def _marks(name: str, log: Changes) -> list[InForce]:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.joining.documents import ADMITTED
+from keyquorum_core.joining.documents import ADMITTED, MEMBERS
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Bulletins
+from keyquorum_custodian.trust.holders import RequestIdentities, possible_entry
 
-__all__ = ["require_listed", "require_member"]
+__all__ = ["require_listed", "require_member", "require_not_removed"]
 
 
 def require_member(bulletins: Bulletins, name: str, request: str) -> None:
@@ -32,6 +35,30 @@ def require_listed(bulletins: Bulletins, name: str, request: str) -> None:
     if (name, request) not in (bulletins.last(ADMITTED) or ()):
         raise RefusedError(Reason.UNKNOWN_OWNER, "the signer is not in this custodian's last list of members")
     _require_staying(bulletins, name, request)
+
+
+def require_not_removed(
+    bulletins: Bulletins, changes: Changes, identities: RequestIdentities, name: str, identity: PublicIdentity
+) -> None:
+    """For an owner that the admin has added. Raises :class:`RefusedError` (``UNKNOWN_OWNER``) if a list has ended an
+    entry that may be this owner's."""
+    accepted, upcoming = bulletins.last(ADMITTED), bulletins.upcoming(ADMITTED)
+    lists = [(changes.index_of(each.digest), each.value) for each in upcoming]
+    if accepted is not None:
+        index = changes.index_of(bulletins.digest(MEMBERS))
+        if index is not None or not upcoming:  # otherwise it can be from before the ledger's first list
+            lists.append((index, accepted))
+    entry = possible_entry(name, identity.fingerprint, changes, identities) if lists else None
+    if entry is None:
+        return
+    # The coordinator could withhold the request, so that the owner's file never comes under the list.
+    if any((name, entry.means) not in owners for leaf, owners in lists if leaf is None or leaf >= entry.index):
+        raise RefusedError(
+            Reason.UNKNOWN_OWNER,
+            "the operators have removed or replaced the owner with this name in the list of members",
+            actual=name,
+            next_step="To keep this owner, the custodian's admin runs `keyquorum-custodian owner add` again.",
+        )
 
 
 def _require_staying(bulletins: Bulletins, name: str, request: str) -> None:

@@ -62,10 +62,17 @@ class Owners:
     matter how many owners there are.
 
     ``require_listed`` gets an owner's name and the digest of its request. It raises unless the members list both.
+    ``require_not_removed`` does this job for a file that names no request, and gets its identity.
     """
 
-    def __init__(self, folder: Path, require_listed: Callable[[str, str], None] = lambda name, request: None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        require_listed: Callable[[str, str], None] = lambda name, request: None,
+        require_not_removed: Callable[[str, PublicIdentity], None] = lambda name, identity: None,
+    ) -> None:
         self._require_listed = require_listed
+        self._require_not_removed = require_not_removed
         self._requests: dict[str, str] = {}
         self._folder, self._folder_text = folder, str(folder)
         self._folder_stamp: Stamp | None = None
@@ -91,13 +98,9 @@ class Owners:
         return self._requests
 
     def without_file(self, listed: frozenset[tuple[str, str]]) -> frozenset[tuple[str, str]]:
-        """Of these names and requests, those with no file from that request or the admin. Raises like :meth:`all`."""
+        """Of these names and requests, those with no file from that request. Raises like :meth:`all`."""
         self._refresh(tuple(name for name, _ in listed))
-        return frozenset(
-            (name, request)
-            for name, request in listed
-            if name not in self._identities or self._requests.get(name, request) != request
-        )
+        return frozenset((name, request) for name, request in listed if self._requests.get(name) != request)
 
     def request_of(self, name: str) -> str:
         """The digest of this owner's request, according to the last look at the files. Empty unless its file is from
@@ -106,11 +109,17 @@ class Owners:
 
     def _counts(self, name: str) -> bool:
         try:
-            if name in self._requests:
-                self._require_listed(name, self._requests[name])
+            self._require_standing(name)
         except KeyquorumError:
             return False
         return True
+
+    def _require_standing(self, name: str) -> None:
+        # The coordinator can keep a file alive by withholding the board. The list of members decides.
+        if name in self._requests:
+            self._require_listed(name, self._requests[name])
+        else:
+            self._require_not_removed(name, self._identities[name])
 
     def _refresh(self, looked_at: tuple[str, ...]) -> None:
         """Read all files again if the folder has changed, or the file of an owner in ``looked_at``."""
@@ -188,9 +197,7 @@ class Owners:
                 actual=name[:64],
                 next_step="Ask the custodian's admin to run `keyquorum-custodian owner add`.",
             )
-        # The coordinator can keep a file alive by withholding the board. The list of members decides.
-        if name in self._requests:
-            self._require_listed(name, self._requests[name])
+        self._require_standing(name)
         return found
 
 

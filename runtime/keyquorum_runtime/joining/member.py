@@ -12,7 +12,7 @@ from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.joining.link import Link
 from keyquorum_core.joining.register import Register
-from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.joining.request import DRILL_OWNER, JoinRequest
 from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.listeners.ports import parse_address
@@ -25,6 +25,9 @@ def open_link(text: str, folder: Path, role: str, name: str) -> Link:
     check(PRINCIPAL, name, f"{role} name")
     link, memory = Link.parse(text), JoiningStore(folder)
     if not memory.begun:
+        if (role, name) == ("owner", DRILL_OWNER):
+            message = f"the coordinator's drills use the owner name {name}"
+            raise StateError(Reason.EXISTS, message, next_step="Choose another --name.")
         BoardClient(link).read()
         return link
     check_same(folder, f"{memory.request} of {memory.request.cluster}", f"{role} {name} of {link.cluster}")

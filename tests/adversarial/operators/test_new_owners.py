@@ -47,7 +47,7 @@ def test_a_withheld_request_holds_the_list_back_but_not_its_removals(scene):
     scene.deliver("ch-1")
     with scene.custodian("ch-1") as node:
         assert held_back(node) == (digest,)
-        assert any(each.endswith("the coordinator's board: bob") for each in node.warnings())
+        assert any(each.endswith("other keys for them: bob") for each in node.warnings())
     assert owners_at(scene) == ["alice"]
 
 

@@ -296,5 +296,7 @@ def show_state(item: Item, outcomes: dict[str, Confirmation], *, unchanged: bool
         output.detail(f"  It {in_words(outcomes[item.digest])}{caveat}.{again}")
         if names := sorted(name for name, why in outcomes[item.digest].missing.items() if why == HELD_BACK):
             output.line(f"  The admins of {', '.join(names)} run: keyquorum-custodian review --dir DIR")
+            if item.kind == "members":
+                output.line("  If nothing waits there, `keyquorum-custodian status` names the owners that it lacks.")
     for each in item.refusals:
         output.detail(f"  REFUSED by {each}")
