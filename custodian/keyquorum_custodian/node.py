@@ -523,6 +523,8 @@ def _vouch_for_transfers(
         return Transfer.read(change).words() + ("" if control.is_accepted(change) else ", not accepted by the heir yet")
 
     waiting.to_begin[transfers.KIND] = lambda change: control.require_credible(verified(change))
+    # Otherwise the heir could wait until the name's next owner has left, and get that owner's keys.
+    waiting.to_continue[transfers.KIND] = lambda change: control.require_no_third(Transfer.read(change))
     waiting.to_end[transfers.KIND] = require_standing
     waiting.words[transfers.KIND] = words
 

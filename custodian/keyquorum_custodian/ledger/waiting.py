@@ -13,7 +13,7 @@ from keyquorum_core.changes import waiting
 from keyquorum_core.changes.rules import WAITING_KINDS
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.changes.waiting import Waited
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.policy.seat import SteadyTime
 from keyquorum_custodian.keystore.database import blob
@@ -48,6 +48,8 @@ class WaitingPeriods:
         self._signed: dict[str, bytes] = {}
         self.to_begin: dict[str, Callable[[Bulletin], None]] = {}
         """By a change's kind: raises an error while this custodian must not begin to count."""
+        self.to_continue: dict[str, Callable[[Bulletin], None]] = {}
+        """By a change's kind: raises :class:`RefusedError` if the count so far is void."""
         self.to_end: dict[str, Callable[[Bulletin], None]] = {}
         """By a change's kind: raises an error while this custodian must not say that the period is over."""
         self.words: dict[str, Callable[[Bulletin], str]] = {}
@@ -68,7 +70,9 @@ class WaitingPeriods:
         for digest, document in tuple(self._open.items()):
             if not self._waits(digest):
                 self._forget(digest)
-            elif self._since(digest) is None and self._passes(self.to_begin, document):
+            elif self._since(digest) is not None:
+                self._check_count(document)
+            elif self._passes(self.to_begin, document):
                 with self._keystore.transaction():
                     self._keystore.put_meta(_SINCE + digest, self._time.now().to_bytes(8, "big"))
 
@@ -162,6 +166,15 @@ class WaitingPeriods:
             return False
         self._objections.pop(change.digest, None)
         return True
+
+    def _check_count(self, change: Bulletin) -> None:
+        try:
+            if change.kind in self.to_continue:
+                self.to_continue[change.kind](change)
+        except RefusedError as error:
+            self._objections[change.digest] = error.message
+            with self._keystore.transaction():
+                self._keystore.change("DELETE FROM meta WHERE name = ?", _SINCE + change.digest)
 
     def _since(self, digest: str) -> int | None:
         rows = self._keystore.select("SELECT value FROM meta WHERE name = ?", _SINCE + digest)

@@ -35,10 +35,17 @@ class AwaitedOwners:
         return [self._bulletins.digest(MEMBERS)] if self._names() else []
 
     def warnings(self) -> list[str]:
-        names = self._names()
-        shown = ", ".join(names[:_NAMES_SHOWN]) + " and others" * (len(names) > _NAMES_SHOWN)
-        text = f"these listed owners' keys are not on the board, or the admin has added other keys for them: {shown}"
-        return [text] if names else []
+        found = {
+            "these listed owners' keys are not on the board, or the admin has added other keys for them": self._names(),
+            "the list of members has ended these owners' entries; remove their files, or repeat `owner add`": (
+                self._owners.ended()
+            ),
+        }
+        return [
+            f"{text}: {', '.join(names[:_NAMES_SHOWN])}" + " and others" * (len(names) > _NAMES_SHOWN)
+            for text, names in found.items()
+            if names
+        ]
 
     def _names(self) -> list[str]:
         digest = self._bulletins.digest(MEMBERS)

@@ -215,7 +215,7 @@ class Control:
 
     def require_credible(self, transfer: Transfer) -> None:
         """This custodian can vouch for the names in a transfer. The ledger alone knows no owners."""
-        name, names, known = transfer.owner, transfer.names, self._owners.all()
+        name, names, known = transfer.owner, transfer.names, {**self._owners.by_hand(), **self._owners.all()}
         # The coordinator holds the key of the drills' owner.
         if self._owners.for_drills(name) or self._owners.for_drills(transfer.heir):
             raise RefusedError(Reason.CANARY, "an owner for drills can neither give nor inherit a name")
@@ -248,8 +248,12 @@ class Control:
         """No one but the two identities in a transfer controls its name."""
         try:
             present = self.identity(transfer.owner)
-        except KeyquorumError:  # the owner is gone
-            return
+        except KeyquorumError:
+            # The list that has ended the admin's file may have meant someone else, whose request was withheld.
+            added = self._owners.by_hand().get(transfer.owner)
+            if added is None or self.is_retired(added) or self.acting_for(transfer.owner) != transfer.owner:
+                return  # the owner is gone
+            present = added
         # That owner would lose its name by a transfer that it cannot cancel.
         if present != transfer.identity and present.fingerprint != transfer.heir_fingerprint:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.owner} has another identity")

@@ -6,6 +6,7 @@ The ledger's marks name requests to join. An owner that joins again has another 
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -97,7 +98,9 @@ def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> li
 
 def possible_entry(name: str, fingerprint: str, changes: Changes, identities: RequestIdentities) -> InForce | None:
     """The mark of the first request that may have this identity, and was listed at or after the last ``owner add``."""
-    marks = _marks(name, changes)
+    # A continuation could leave out both the list with the entry and the one that has ended it.
+    kept = (changes.kept(each.tag, changes.decided_size) for each in (first_named(name), renamed(name)))
+    marks = [*_marks(name, changes), *chain.from_iterable(kept)]
     if marks and (added := identities.added(name)):
         unlisted_at = changes.index_of(added)
         if unlisted_at is None:

@@ -51,8 +51,10 @@ def require_not_removed(
     entry = possible_entry(name, identity.fingerprint, changes, identities) if lists else None
     if entry is None:
         return
+    # What is kept from a lost log has no leaf: its mark has the index 0.
+    later = (owners for leaf, owners in lists if leaf is None or 0 < entry.index <= leaf)
     # The coordinator could withhold the request, so that the owner's file never comes under the list.
-    if any((name, entry.means) not in owners for leaf, owners in lists if leaf is None or leaf >= entry.index):
+    if any((name, entry.means) not in owners for owners in later):
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
             "the operators have removed or replaced the owner with this name in the list of members",

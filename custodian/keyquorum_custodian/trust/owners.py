@@ -97,6 +97,15 @@ class Owners:
         self._refresh(tuple(self._stamps))
         return self._requests
 
+    def by_hand(self) -> Mapping[str, PublicIdentity]:
+        """The owners whose files name no request, also those that no longer count. Raises like :meth:`all`."""
+        from_board = self.requests()
+        return {name: identity for name, identity in self._identities.items() if name not in from_board}
+
+    def ended(self) -> list[str]:
+        """Those of them that no longer count, according to the last look at the files."""
+        return sorted(name for name in self._identities if name not in self._requests and not self._counts(name))
+
     def without_file(self, listed: frozenset[tuple[str, str]]) -> frozenset[tuple[str, str]]:
         """Of these names and requests, those with no file from that request. Raises like :meth:`all`."""
         self._refresh(tuple(name for name, _ in listed))

@@ -1,0 +1,144 @@
+"""Admins add an owner by hand, and the operators' list of members has the same name for a while."""
+
+from dataclasses import replace
+
+import pytest
+
+import keyquorum_custodian.cli
+from keyquorum.cluster.files.keyfiles import PublicKeys
+from keyquorum_core.changes.owners import Notice
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
+from keyquorum_core.joining.register import Register
+from tests.adversarial.owners.test_inherited_notices import counted
+from tests.support.board import command
+from tests.support.scenes import transfers
+from tests.support.scenes.changes import acceptance, enter
+
+
+@pytest.fixture
+def mode():
+    return "withheld"
+
+
+@pytest.fixture
+def scene(tmp_path, monkeypatch, mode):
+    if mode != "shown":
+        monkeypatch.setattr(transfers, "Register", lambda *_: Register("demo", None, [], [], 0))
+    made = transfers.Scene(tmp_path / "c")
+    made.file = tmp_path / "dora.pub.json"
+    yield made
+    made.committee.close()
+
+
+modes = pytest.mark.parametrize("mode", ["shown", "withheld"])
+
+
+def fresh(scene):
+    return replace(scene.hospital, name="dora", identity=Identity.generate())
+
+
+def by_hand(scene):
+    keys = fresh(scene)
+    scene.remove("dora")
+    scene.file.write_bytes(PublicKeys("dora", "owner", keys.identity.public, keys.recipient.public).to_bytes())
+    for each in scene.committee.ids:
+        assert "Added" in command(
+            keyquorum_custodian.cli.app, "owner", "add", scene.file, "--dir", scene.committee.directory(each)
+        )
+    return keys
+
+
+def finish(scene, transfer):
+    """The heir accepts, and the next owner stops the transfer until the list drops the name."""
+    scene.generate("key-3")
+    enter(scene.committee, acceptance(scene.committee, scene.bob, transfer))
+    scene.passes(transfers.PERIOD)
+    assert scene.offers() == []
+    assert scene.asks(scene.next, key_id="key-3") == "ok"
+    enter(scene.committee, scene.order("members", {}))
+    scene.passes(1)
+    enter(scene.committee, *scene.offers())
+    got = scene.asks(replace(scene.bob, name="dora"), key_id="key-3")
+    assert got == (Reason.SIGNATURE if "dora" in scene.node.owners.all() else Reason.UNKNOWN_OWNER)
+
+
+@modes
+def test_an_old_transfer_gets_no_keys_of_the_next_owner(scene):
+    scene.joins(old := by_hand(scene))
+    enter(scene.committee, transfer := scene.announce(old, name="dora", entered=False))
+    scene.next = by_hand(scene)
+    finish(scene, transfer)
+
+
+@pytest.mark.parametrize("mode", ["shown"])
+def test_an_old_transfer_gets_no_keys_of_the_first_listed_owner(scene):
+    old, scene.next = by_hand(scene), fresh(scene)
+    request = scene.joins(scene.next)
+    enter(scene.committee, transfer := scene.announce(old, name="dora", entered=False))
+    scene.admit(
+        "dora", request.digest, identity=scene.next.identity
+    )  # admins remove the file, and the board's is copied
+    finish(scene, transfer)
+
+
+@pytest.mark.parametrize("mode", ["shown", "withheld"])
+@pytest.mark.parametrize("how", ["apart", "together", "relisted"])
+def test_a_removed_owner_releases_no_epoch(scene, how):
+    def notice(change):
+        scene.passes(1)
+        now = int(scene.committee.clock())
+        said = DataNotice("demo", "key-1", 1, "dora", now * 1000, change, ("ab" * 32,))
+        return Notice(owner="dora", identity=dora.identity.public, notice=said).signed(
+            dora.identity, scene.committee.roster, now
+        )
+
+    request = scene.joins(dora := by_hand(scene))
+    enter(scene.committee, notice(REGISTER))
+    assert counted(scene) == [("dora", 1)]
+    release, removal = notice(DEREGISTER), scene.order("members", {})
+    if how == "apart":
+        enter(scene.committee, removal)
+        enter(scene.committee, release)
+    elif how == "together":
+        enter(scene.committee, removal, release)
+    else:
+        enter(
+            scene.committee,
+            removal,
+            release,
+            names=list(scene.committee.ids)[:2],
+            cosigners=list(scene.committee.ids)[:2],
+        )
+        enter(scene.committee, scene.order("members", {"owner dora": request.digest}))
+    assert counted(scene) == [("dora", 1)]
+
+
+@pytest.mark.parametrize("mode", ["shown", "withheld"])
+@pytest.mark.parametrize("lost", [0, 1, 2])
+def test_a_removal_outlasts_a_continuation(scene, lost):
+    dora = by_hand(scene)
+    if lost == 2:
+        scene.miss_decisions()
+    scene.joins(dora)
+    if lost == 1:
+        scene.miss_decisions()
+    enter(scene.committee, scene.order("members", {}))
+    assert "dora" not in scene.node.owners.all()
+    order = list(scene.committee.ledger.contents)
+    scene.continues(*order[: len(order) - lost])
+    assert scene.asks(dora) == Reason.UNKNOWN_OWNER
+    scene.restart()
+    assert scene.asks(dora) == Reason.UNKNOWN_OWNER
+
+
+def test_a_file_that_no_longer_counts_is_reported_and_keeps_its_name(scene):
+    dora = by_hand(scene)
+    scene.joins(fresh(scene))
+    enter(scene.committee, scene.order("members", {}))
+    assert scene.asks(dora) == Reason.UNKNOWN_OWNER
+    assert any(each.endswith("repeat `owner add`: dora") for each in scene.node.warnings())
+    scene.announce(fresh(scene), by_operators=True, name="dora")
+    scene.passes(transfers.PERIOD)
+    assert scene.offers() == []
