@@ -82,7 +82,12 @@ from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.data_notices import DataNotices, release_in_words
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
-from keyquorum_custodian.trust.members import require_listed, require_member, require_not_removed
+from keyquorum_custodian.trust.members import (
+    require_listed,
+    require_member,
+    require_no_listed_third,
+    require_not_removed,
+)
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_custodian.trust.team_members import TeamMembers
@@ -386,7 +391,8 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         clock=clock,
     )
     waiting = WaitingPeriods(store, reader, steady, config.waiting_period, gate.require_roster)
-    _vouch_for_transfers(waiting, control, withdrawn, roster, reader.changes, bulletins)
+    no_listed_third = partial(require_no_listed_third, bulletins, owners, requests)
+    _vouch_for_transfers(waiting, control, withdrawn, roster, reader.changes, bulletins, no_listed_third)
     waiting.words[Notice.KIND] = release_in_words
     reader.changes.offers.append(
         lambda: gate.revoked_grants.offers(reader.changes, config.id, identity, int(clock()), older_list.covered)
@@ -496,6 +502,7 @@ def _vouch_for_transfers(
     roster: Roster,
     changes: Changes,
     bulletins: Bulletins,
+    no_listed_third: Callable[[Transfer], None],
 ) -> None:
     def verified(change: Bulletin) -> Transfer:
         found = Transfer.read(change)
@@ -507,6 +514,16 @@ def _vouch_for_transfers(
             for each in (roster, *changes.later_rosters()):
                 transfers.open_transfer(changes.content(change.digest), each)
         return found
+
+    def require_credible(change: Bulletin) -> None:
+        control.require_credible(found := verified(change))
+        no_listed_third(found)
+
+    def require_same_holder(change: Bulletin) -> None:
+        # The heir could wait until the name's next owner has left, and get that owner's keys.
+        control.require_no_third(found := Transfer.read(change))
+        if found.heir != found.owner:  # otherwise the heir's own request is listed before its keys come
+            no_listed_third(found)
 
     def require_standing(change: Bulletin) -> None:
         found, revocations = verified(change), withdrawn.current()
@@ -522,9 +539,8 @@ def _vouch_for_transfers(
     def words(change: Bulletin) -> str:
         return Transfer.read(change).words() + ("" if control.is_accepted(change) else ", not accepted by the heir yet")
 
-    waiting.to_begin[transfers.KIND] = lambda change: control.require_credible(verified(change))
-    # Otherwise the heir could wait until the name's next owner has left, and get that owner's keys.
-    waiting.to_continue[transfers.KIND] = lambda change: control.require_no_third(Transfer.read(change))
+    waiting.to_begin[transfers.KIND] = require_credible
+    waiting.to_continue[transfers.KIND] = require_same_holder
     waiting.to_end[transfers.KIND] = require_standing
     waiting.words[transfers.KIND] = words
 

@@ -166,7 +166,8 @@ class Delivery:
             # The board would add the owners again that this custodian's admin has removed.
             gone = sorted(each for each in listed_owners(members.body) if not (folder / f"{each[0]}.json").exists())
             # The coordinator could withhold a request until the backup is made.
-            gone = [each for each in gone if RequestIdentities(config.directory).is_known(each[1])]
+            copied = RequestIdentities(config.directory).copied()
+            gone = [each for each in gone if copied is None or each[1] in copied]
             self._memory.note(**{ADDED: json.dumps([digest for _, digest in gone]).encode()})
             for name, _ in gone:
                 logger().warning("the backup lacks a listed owner, so only `owner add` adds it", owner=name)
@@ -176,19 +177,19 @@ class Delivery:
         it. The files give no rights: the custodian looks each owner up in the list that it has accepted."""
         members = self._installed(MEMBERS)
         if members is None:
+            RequestIdentities(self._config.directory).note_copied(set())
             return
         folder, owners = self._config.path(self._config.owners), listed_owners(members.body)
         entries, listed = read_members(members.body), {digest for _, digest in owners}
         # By the digest of the request: the files of release 0.2, which do not name it.
         unnamed: dict[str, str] = json.loads(self._memory.get("owners") or "{}")
         added = listed.intersection(json.loads(self._memory.get(ADDED) or "[]"))
-        new = listed - added
         for digest, name in (*unnamed.items(), *((d, name) for name, d in Owners(folder).requests().items())):
             if (name, digest) not in owners:
                 (folder / f"{name}.json").unlink(missing_ok=True)
             elif not (folder / f"{name}.json").exists():
                 added.add(digest)
-        self._note_identities(register, new, members)
+        self._note_identities(register, listed - added, members)
         for digest in listed - added:
             request = register.requests.get(digest)
             # Operators read the name in the list. The request must not give its keys another name or role.
@@ -200,6 +201,7 @@ class Delivery:
                     if error.reason is Reason.STORAGE:
                         raise
                     logger().error("an admitted owner was not added", **error.as_dict())
+        RequestIdentities(self._config.directory).note_copied(added)
         left = {digest: name for digest, name in unnamed.items() if digest in listed - added}
         self._memory.note(owners=json.dumps(left).encode(), **{ADDED: json.dumps(sorted(added)).encode()})
 

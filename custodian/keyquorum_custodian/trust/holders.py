@@ -6,20 +6,23 @@ The ledger's marks name requests to join. An owner that joins again has another 
 from __future__ import annotations
 
 from contextlib import suppress
-from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
+from keyquorum_runtime.joining.install import content_of
 
-__all__ = ["REQUESTS", "Holder", "RequestIdentities", "holders_of", "possible_entry"]
+__all__ = ["REQUESTS", "Entry", "Holder", "RequestIdentities", "holders_of", "possible_entries"]
 
 REQUESTS: Final = "requests"
 """A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""
@@ -30,8 +33,8 @@ class RequestIdentities:
     identity, so it does not matter who has shown the request.
 
     ``NAME.by-hand`` has the digest of a list of members whose owner of this name the admin has also added by hand.
-    ``NAME.added`` is from the last ``owner add``: it has the name's request in the accepted list, or else that list's
-    digest."""
+    ``NAME.added`` has the digest of the list at the last ``owner add``, and ``NAME.listed`` the name's request in it.
+    ``copied`` has the listed requests whose keys have come from the board."""
 
     def __init__(self, directory: Path) -> None:
         self._folder = directory / REQUESTS
@@ -48,13 +51,24 @@ class RequestIdentities:
     def is_known(self, digest: str) -> bool:
         return bool(self._read(digest))
 
-    def note_added(self, name: str, digest: str) -> None:
+    def note_added(self, name: str, members: str, request: str) -> None:
         """Raises ``STORAGE``."""
-        replace_file(self._folder / f"{name}.added", digest.encode())
+        replace_file(self._folder / f"{name}.listed", request.encode())
+        replace_file(self._folder / f"{name}.added", members.encode())
 
-    def added(self, name: str) -> str:
-        """The digest of that request or list, or an empty text."""
-        return self._read(f"{name}.added")
+    def added(self, name: str) -> tuple[str, str]:
+        """The digests of that list and that request. Each can be empty."""
+        return self._read(f"{name}.added"), self._read(f"{name}.listed")
+
+    def note_copied(self, requests: set[str]) -> None:
+        """Raises ``STORAGE``."""
+        if requests != self.copied():
+            replace_file(self._folder / "copied", "\n".join(sorted(requests)).encode())
+
+    def copied(self) -> set[str] | None:
+        """None if it was never noted."""
+        file = self._folder / "copied"
+        return set(content_of(file).decode("ascii", "replace").split()) if file.exists() else None
 
     def note_by_hand(self, name: str, members: str) -> None:
         """Raises ``STORAGE``."""
@@ -96,21 +110,33 @@ def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> li
     ]
 
 
-def possible_entry(name: str, fingerprint: str, changes: Changes, identities: RequestIdentities) -> InForce | None:
-    """The mark of the first request that may have this identity, and was listed at or after the last ``owner add``."""
+class Entry(NamedTuple):
+    """A request got a name in this leaf. In a lost log the leaf is 0, and ``version`` is that of its list."""
+
+    request: str
+    leaf: int
+    version: int = 0
+
+    def is_before(self, leaf: int, version: int) -> bool:
+        """Whether a list with this leaf and version is the entry's own, or a later one."""
+        return self.leaf <= leaf if self.leaf else self.version <= version
+
+
+def possible_entries(name: str, fingerprint: str, changes: Changes, identities: RequestIdentities) -> list[Entry]:
+    """The name's entries that may have this identity, without those that had ended at the last ``owner add``."""
+    entries = [Entry(each.means, each.index) for each in _marks(name, changes)]
     # A continuation could leave out both the list with the entry and the one that has ended it.
-    kept = (changes.kept(each.tag, changes.decided_size) for each in (first_named(name), renamed(name)))
-    marks = [*_marks(name, changes), *chain.from_iterable(kept)]
-    if marks and (added := identities.added(name)):
-        unlisted_at = changes.index_of(added)
-        if unlisted_at is None:
-            marks = marks[next((at for at, each in enumerate(marks) if each.means == added), 0) :]
-        else:
-            marks = [each for each in marks if each.index > unlisted_at]
-    for mark in marks:
-        if not identities.is_known(mark.means) or identities.of(mark.means) == fingerprint:
-            return mark
-    return None
+    for topic in (first_named(name), renamed(name)):
+        kept = changes.kept(topic.tag, changes.decided_size)
+        entries += [Entry(each.means, 0, peek_bulletin(each.content).version) for each in kept]
+    if not entries:
+        return []
+    members, request = identities.added(name)
+    leaf = changes.index_of(members)
+    if leaf is not None and (then := changes.at(Topic(MEMBERS).tag, leaf + 1)) is not None:
+        entries = [each for each in entries if not each.is_before(leaf, int(then.means))]
+        entries = [Entry(request, leaf), *entries] if request else entries
+    return [e for e in entries if not identities.is_known(e.request) or identities.of(e.request) == fingerprint]
 
 
 def _marks(name: str, log: Changes) -> list[InForce]:

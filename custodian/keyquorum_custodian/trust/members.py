@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import ADMITTED, MEMBERS
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Bulletins
-from keyquorum_custodian.trust.holders import RequestIdentities, possible_entry
+from keyquorum_custodian.trust.holders import RequestIdentities, possible_entries
+from keyquorum_custodian.trust.owners import Owners
 
-__all__ = ["require_listed", "require_member", "require_not_removed"]
+__all__ = ["require_listed", "require_member", "require_no_listed_third", "require_not_removed"]
 
 
 def require_member(bulletins: Bulletins, name: str, request: str) -> None:
@@ -43,24 +46,43 @@ def require_not_removed(
     """For an owner that the admin has added. Raises :class:`RefusedError` (``UNKNOWN_OWNER``) if a list has ended an
     entry that may be this owner's."""
     accepted, upcoming = bulletins.last(ADMITTED), bulletins.upcoming(ADMITTED)
-    lists = [(changes.index_of(each.digest), each.value) for each in upcoming]
+    lists = [(changes.index_of(each.digest), each.version, each.value) for each in upcoming]
     if accepted is not None:
         index = changes.index_of(bulletins.digest(MEMBERS))
         if index is not None or not upcoming:  # otherwise it can be from before the ledger's first list
-            lists.append((index, accepted))
-    entry = possible_entry(name, identity.fingerprint, changes, identities) if lists else None
-    if entry is None:
-        return
-    # What is kept from a lost log has no leaf: its mark has the index 0.
-    later = (owners for leaf, owners in lists if leaf is None or 0 < entry.index <= leaf)
+            valid = bulletins.accepted(ADMITTED)
+            lists.append((index, valid.version if valid else MAX_INTEGER, accepted))
+    entries = possible_entries(name, identity.fingerprint, changes, identities) if lists else []
     # The coordinator could withhold the request, so that the owner's file never comes under the list.
-    if any((name, entry.means) not in owners for owners in later):
+    if any(
+        (name, entry.request) not in owners and (leaf is None or entry.is_before(leaf, version))
+        for entry in entries
+        for leaf, version, owners in lists
+    ):
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
             "the operators have removed or replaced the owner with this name in the list of members",
             actual=name,
             next_step="To keep this owner, the custodian's admin runs `keyquorum-custodian owner add` again.",
         )
+
+
+def require_no_listed_third(
+    bulletins: Bulletins, owners: Owners, identities: RequestIdentities, transfer: Transfer
+) -> None:
+    """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) unless each listed request with the name of an owner's own
+    transfer is known as the giver's or the heir's. The operators' transfer gives only recoverable keys."""
+    if transfer.by_operators:
+        return
+    name, lists = transfer.owner, (bulletins.last(ADMITTED), *(each.value for each in bulletins.upcoming(ADMITTED)))
+    for request in {request for each in lists for listed, request in each or () if listed == name}:
+        fingerprint = identities.of(request)
+        if not identities.is_known(request) and request in (owners.requests().get(name), identities.added(name)[1]):
+            with suppress(KeyquorumError):
+                fingerprint = owners.identity(name).fingerprint
+        # The coordinator could withhold the present owner's request, and have a former owner give the name away.
+        if fingerprint not in (transfer.identity.fingerprint, transfer.heir_fingerprint):
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"the list of members may have another identity as {name}")
 
 
 def _require_staying(bulletins: Bulletins, name: str, request: str) -> None:

@@ -23,7 +23,7 @@ from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.control import Control
-from keyquorum_custodian.trust.holders import RequestIdentities, possible_entry
+from keyquorum_custodian.trust.holders import RequestIdentities, possible_entries
 from keyquorum_custodian.trust.owners import Owners
 
 __all__ = ["TeamMembers"]
@@ -58,9 +58,8 @@ class TeamMembers:
             known = self._control.person(person.name)
         except KeyquorumError:
             return False
-        own_request = self._request_of(person.name, known, leaf)
         # This custodian may have read the removal, but not applied it yet.
-        if own_request and requests - {own_request}:
+        if self._is_unlisted(person.name, known, leaf, requests):
             return False
         return known == person.identity
 
@@ -89,18 +88,16 @@ class TeamMembers:
             return False
         requests = self._requests_at(name, leaf)
         with suppress(KeyquorumError):
-            if self._owners.identity(name) == signer:
-                own = self._request_of(name, signer, leaf)
-                if not own or requests == {own}:
-                    return False
+            if self._owners.identity(name) == signer and not self._is_unlisted(name, signer, leaf, requests):
+                return False
         return not all(self._may_be_of(each, name, signer, leaf) for each in requests)
 
-    def _request_of(self, name: str, known: PublicIdentity, leaf: int) -> str:
-        """The request to which this owner's file belongs. Empty if no list had a say about it at this leaf."""
-        if request := self._owners.request_of(name):
-            return request
-        entry = possible_entry(name, known.fingerprint, self._changes, self._requests)
-        return entry.means if entry is not None and entry.index < leaf else ""
+    def _is_unlisted(self, name: str, known: PublicIdentity, leaf: int, requests: set[str]) -> bool:
+        """Whether this owner's file belongs to a request that not all lists had. These had ``requests`` at the leaf."""
+        if own := self._owners.request_of(name):
+            return bool(requests - {own})
+        entries = possible_entries(name, known.fingerprint, self._changes, self._requests)
+        return any(requests - {each.request} for each in entries if each.leaf < leaf)
 
     def _requests_at(self, name: str, leaf: int) -> set[str]:
         tag = Topic(MEMBERS).tag

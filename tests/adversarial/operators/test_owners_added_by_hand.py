@@ -7,10 +7,13 @@ import pytest
 import keyquorum_custodian.cli
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_core.joining.register import Register
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from keyquorum_custodian.trust.review import DocumentReview
 from tests.adversarial.owners.test_inherited_notices import counted
 from tests.support.board import command
 from tests.support.scenes import transfers
@@ -142,3 +145,52 @@ def test_a_file_that_no_longer_counts_is_reported_and_keeps_its_name(scene):
     scene.announce(fresh(scene), by_operators=True, name="dora")
     scene.passes(transfers.PERIOD)
     assert scene.offers() == []
+
+
+def first_list(scene):
+    for node in scene.committee.nodes.values():
+        DocumentReview(node.config).choose("automatic")
+    enter(scene.committee, scene.order("members", {}))
+
+
+@pytest.mark.parametrize("has_earlier_list", [False, True])
+def test_a_lost_removal_holds_when_it_is_repeated_until_the_admin_adds_the_owner(scene, has_earlier_list):
+    committee = scene.committee
+    if has_earlier_list:
+        first_list(scene)
+    dora = by_hand(scene)
+    scene.miss_decisions()
+    scene.joins(dora)
+    enter(committee, removal := scene.order("members", {}))
+    scene.continues(*list(committee.ledger.contents)[:-2])
+    assert scene.asks(dora) == Reason.UNKNOWN_OWNER
+    scene.passes(1)
+    before = scene.node.changes.without_kept().newest(Topic("members"))
+    again = replace(peek_bulletin(removal), issued_at=int(committee.clock()), replaces=before.digest if before else "")
+    enter(committee, sign_bulletin(replace(again, version=9), [committee.operator.identity]))
+    assert scene.asks(dora) == Reason.UNKNOWN_OWNER
+    assert scene.asks(by_hand(scene)) == "ok"
+
+
+@modes
+def test_no_transfer_is_counted_while_another_identity_may_be_listed(scene):
+    old = by_hand(scene)
+    scene.joins(fresh(scene))
+    scene.announce(old, name="dora")
+    scene.remove("dora")
+    scene.passes(transfers.PERIOD)
+    assert scene.offers() == []
+
+
+def test_owner_add_lets_a_custodian_without_the_request_count_a_transfer(scene):
+    scene.joins(fresh(scene))
+    scene.transfer(by_hand(scene), name="dora")
+    assert scene.node.control.acting_for("dora") == "bob"
+
+
+@modes
+def test_an_owner_stays_removed_when_its_name_returns_to_an_earlier_request(scene):
+    first = scene.joins(fresh(scene))
+    scene.joins(dora := by_hand(scene))
+    enter(scene.committee, scene.order("members", {"owner dora": first.digest}))
+    assert scene.asks(dora) == Reason.UNKNOWN_OWNER

@@ -45,7 +45,12 @@ def with_words(scene, owners, typed=""):
 
 
 @pytest.mark.parametrize("lies", [False, True])
-def test_an_owner_that_is_awaited_during_a_backup_comes_after_the_restore(scene, lies):
+@pytest.mark.parametrize("earlier", [(), (("alice", "bob"), ("alice",))])
+def test_an_owner_that_is_awaited_during_a_backup_comes_after_the_restore(scene, lies, earlier):
+    for owners in earlier:
+        listed(scene, *owners)
+        scene.deliver("ch-1")
+        scene.board.learn(scene.request("bob").encode())
     folder, sink, key = scene.root / "ch-1", io.BytesIO(), RecipientKey.generate()
     listed(scene, "alice", "bob")
     if lies:
