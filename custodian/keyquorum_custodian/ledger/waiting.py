@@ -70,11 +70,21 @@ class WaitingPeriods:
         for digest, document in tuple(self._open.items()):
             if not self._waits(digest):
                 self._forget(digest)
-            elif self._since(digest) is not None:
-                self._check_count(document)
-            elif self._passes(self.to_begin, document):
+            elif self._since(digest) is None and self._passes(self.to_begin, document):
                 with self._keystore.transaction():
                     self._keystore.put_meta(_SINCE + digest, self._time.now().to_bytes(8, "big"))
+        self.check_counts()
+
+    def check_counts(self) -> None:
+        """Forget the counts that have become void. Raises ``STORAGE``."""
+        for digest, change in self._open.items():
+            try:
+                if change.kind in self.to_continue and self._since(digest) is not None:
+                    self.to_continue[change.kind](change)
+            except RefusedError as error:
+                self._objections[digest] = error.message
+                with self._keystore.transaction():
+                    self._keystore.change("DELETE FROM meta WHERE name = ?", _SINCE + digest)
 
     def ends(self, digests: Iterable[str]) -> dict[str, int]:
         """Those of these changes that wait, each with the unix time at which this custodian's count ends. It is 0 if
@@ -166,15 +176,6 @@ class WaitingPeriods:
             return False
         self._objections.pop(change.digest, None)
         return True
-
-    def _check_count(self, change: Bulletin) -> None:
-        try:
-            if change.kind in self.to_continue:
-                self.to_continue[change.kind](change)
-        except RefusedError as error:
-            self._objections[change.digest] = error.message
-            with self._keystore.transaction():
-                self._keystore.change("DELETE FROM meta WHERE name = ?", _SINCE + change.digest)
 
     def _since(self, digest: str) -> int | None:
         rows = self._keystore.select("SELECT value FROM meta WHERE name = ?", _SINCE + digest)

@@ -298,6 +298,10 @@ class Bulletins:
         compare with the next one."""
         return cast("T | None", self._slots[kind.name].last)
 
+    def last_version(self, kind: BulletinKind[object]) -> int:
+        """The version of that document, or 0."""
+        return self._slots[kind.name].version
+
     def digest(self, kind: str) -> str:
         """The digest of the last accepted document of ``kind``, even if it has expired. Empty if there is none, or if
         this custodian does not use the kind. Caches use the digest as a key, so a new document makes their old entries

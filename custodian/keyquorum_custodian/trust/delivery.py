@@ -168,7 +168,8 @@ class Delivery:
             # The coordinator could withhold a request until the backup is made.
             copied = RequestIdentities(config.directory).copied()
             gone = [each for each in gone if copied is None or each[1] in copied]
-            self._memory.note(**{ADDED: json.dumps([digest for _, digest in gone]).encode()})
+            added = {*Owners(folder).requests().values(), *(digest for _, digest in gone)}
+            self._memory.note(**{ADDED: json.dumps(sorted(added)).encode()})
             for name, _ in gone:
                 logger().warning("the backup lacks a listed owner, so only `owner add` adds it", owner=name)
 

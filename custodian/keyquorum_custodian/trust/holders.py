@@ -111,20 +111,20 @@ def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> li
 
 
 class Entry(NamedTuple):
-    """A request got a name in this leaf. In a lost log the leaf is 0, and ``version`` is that of its list."""
+    """A request got a name from the list with this leaf and version. In a lost log the leaf is 0."""
 
     request: str
     leaf: int
-    version: int = 0
+    version: int
 
-    def is_before(self, leaf: int, version: int) -> bool:
-        """Whether a list with this leaf and version is the entry's own, or a later one."""
-        return self.leaf <= leaf if self.leaf else self.version <= version
+    def is_before(self, leaf: int | None, version: int) -> bool:
+        """Whether a list with this leaf and version is the entry's own, or a later one. None is no leaf."""
+        return self.leaf <= leaf if self.leaf and leaf is not None else self.version <= version
 
 
 def possible_entries(name: str, fingerprint: str, changes: Changes, identities: RequestIdentities) -> list[Entry]:
     """The name's entries that may have this identity, without those that had ended at the last ``owner add``."""
-    entries = [Entry(each.means, each.index) for each in _marks(name, changes)]
+    entries = [Entry(each.means, each.index, _version_at(each.index, changes)) for each in _marks(name, changes)]
     # A continuation could leave out both the list with the entry and the one that has ended it.
     for topic in (first_named(name), renamed(name)):
         kept = changes.kept(topic.tag, changes.decided_size)
@@ -133,10 +133,16 @@ def possible_entries(name: str, fingerprint: str, changes: Changes, identities: 
         return []
     members, request = identities.added(name)
     leaf = changes.index_of(members)
-    if leaf is not None and (then := changes.at(Topic(MEMBERS).tag, leaf + 1)) is not None:
-        entries = [each for each in entries if not each.is_before(leaf, int(then.means))]
-        entries = [Entry(request, leaf), *entries] if request else entries
+    if leaf is not None:
+        version = _version_at(leaf, changes)
+        entries = [each for each in entries if not each.is_before(leaf, version)]
+        entries = [Entry(request, leaf, version), *entries] if request else entries
     return [e for e in entries if not identities.is_known(e.request) or identities.of(e.request) == fingerprint]
+
+
+def _version_at(leaf: int, log: Changes) -> int:
+    members = log.at(Topic(MEMBERS).tag, leaf + 1)
+    return 0 if members is None else int(members.means)
 
 
 def _marks(name: str, log: Changes) -> list[InForce]:

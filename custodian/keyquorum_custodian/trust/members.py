@@ -45,17 +45,19 @@ def require_not_removed(
 ) -> None:
     """For an owner that the admin has added. Raises :class:`RefusedError` (``UNKNOWN_OWNER``) if a list has ended an
     entry that may be this owner's."""
-    accepted, upcoming = bulletins.last(ADMITTED), bulletins.upcoming(ADMITTED)
-    lists = [(changes.index_of(each.digest), each.version, each.value) for each in upcoming]
-    if accepted is not None:
-        index = changes.index_of(bulletins.digest(MEMBERS))
-        if index is not None or not upcoming:  # otherwise it can be from before the ledger's first list
-            valid = bulletins.accepted(ADMITTED)
-            lists.append((index, valid.version if valid else MAX_INTEGER, accepted))
+    with suppress(KeyquorumError):
+        bulletins.find(ADMITTED)  # reads a file that the admin has put there
+    # A list that is kept from a lost log has no leaf, and restricts whatever its version.
+    lists = [
+        (leaf := changes.index_of(each.digest), MAX_INTEGER if leaf is None else each.version, each.value)
+        for each in bulletins.upcoming(ADMITTED)
+    ]
+    if (accepted := bulletins.last(ADMITTED)) is not None:
+        lists.append((changes.index_of(bulletins.digest(MEMBERS)), bulletins.last_version(ADMITTED), accepted))
     entries = possible_entries(name, identity.fingerprint, changes, identities) if lists else []
     # The coordinator could withhold the request, so that the owner's file never comes under the list.
     if any(
-        (name, entry.request) not in owners and (leaf is None or entry.is_before(leaf, version))
+        (name, entry.request) not in owners and entry.is_before(leaf, version)
         for entry in entries
         for leaf, version, owners in lists
     ):
@@ -78,8 +80,7 @@ def require_no_listed_third(
     for request in {request for each in lists for listed, request in each or () if listed == name}:
         fingerprint = identities.of(request)
         if not identities.is_known(request) and request in (owners.requests().get(name), identities.added(name)[1]):
-            with suppress(KeyquorumError):
-                fingerprint = owners.identity(name).fingerprint
+            fingerprint = owners.fingerprint_in_file(name)
         # The coordinator could withhold the present owner's request, and have a former owner give the name away.
         if fingerprint not in (transfer.identity.fingerprint, transfer.heir_fingerprint):
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the list of members may have another identity as {name}")

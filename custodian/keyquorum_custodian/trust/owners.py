@@ -111,6 +111,10 @@ class Owners:
         self._refresh(tuple(name for name, _ in listed))
         return frozenset((name, request) for name, request in listed if self._requests.get(name) != request)
 
+    def fingerprint_in_file(self, name: str) -> str:
+        """According to the last look at the files, also if the owner no longer counts. Empty without a file."""
+        return self._identities[name].fingerprint if name in self._identities else ""
+
     def request_of(self, name: str) -> str:
         """The digest of this owner's request, according to the last look at the files. Empty unless its file is from
         the board."""

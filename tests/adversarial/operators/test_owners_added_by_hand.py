@@ -1,5 +1,6 @@
 """Admins add an owner by hand, and the operators' list of members has the same name for a while."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -13,6 +14,8 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_core.joining.register import Register
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from keyquorum_custodian.server import serve
+from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.adversarial.owners.test_inherited_notices import counted
 from tests.support.board import command
@@ -194,3 +197,47 @@ def test_an_owner_stays_removed_when_its_name_returns_to_an_earlier_request(scen
     scene.joins(dora := by_hand(scene))
     enter(scene.committee, scene.order("members", {"owner dora": first.digest}))
     assert scene.asks(dora) == Reason.UNKNOWN_OWNER
+
+
+@pytest.mark.parametrize("accept", ["automatic", "review"])
+def test_a_transfer_outlasts_the_removal_of_its_giver(scene, accept):
+    scene.joins(fresh(scene))
+    scene.announce(by_hand(scene), name="dora")
+    for node in scene.committee.nodes.values():
+        DocumentReview(node.config).choose(accept)
+    enter(scene.committee, scene.order("members", {}))
+    scene.passes(transfers.PERIOD)
+    assert len(scene.offers()) == 3
+
+
+@modes
+def test_an_older_list_does_not_undo_a_removal_that_the_admin_has_installed(scene):
+    request = scene.joins(dora := by_hand(scene))
+    scene.passes(1)
+    older = scene.order("members", {"owner dora": request.digest})
+    removal = replace(peek_bulletin(scene.order("members", {})), version=peek_bulletin(older).version + 1)
+    signed = sign_bulletin(removal, [scene.committee.operator.identity])
+    replace_file(DocumentReview(scene.node.config).file("members"), signed)
+    assert scene.asks(dora) == Reason.UNKNOWN_OWNER
+    enter(scene.committee, older)
+    assert scene.asks(dora) == Reason.UNKNOWN_OWNER
+
+
+def test_a_server_notices_a_third_identity_while_the_coordinator_is_silent(scene, monkeypatch):
+    scene.announce(by_hand(scene), name="dora")
+    by_hand(scene)
+
+    async def end(_):
+        raise asyncio.CancelledError
+
+    async def one_round():
+        server = serve.CustodianServer(scene.node)
+        with pytest.raises(asyncio.CancelledError):
+            await server._flush()
+        await server.stop(0)
+
+    monkeypatch.setattr(serve.CustodianServer, "_revoke_leases", end)
+    asyncio.run(one_round())
+    scene.remove("dora")
+    scene.passes(transfers.PERIOD)
+    assert [len(each.waiting.offers()) for each in scene.committee.nodes.values()] == [0, 1, 1]

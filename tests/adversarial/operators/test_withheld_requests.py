@@ -71,12 +71,15 @@ def test_an_owner_that_is_awaited_during_a_backup_comes_after_the_restore(scene,
     scene.join("custodian", "ch-1")
     agree(scene, owners=["alice", "bob"], **SAME)
     JoiningStore(folder).trust(scene.request("olga"), scene.board.register.roster.digest)
+    hide(scene, "alice")
     scene.deliver("ch-1")
+    (folder / "owners" / "alice.json").unlink()  # the board must not undo this
+    scene.board.lie = list
     scene.deliver("ch-1")
     with scene.custodian("ch-1") as node:
         assert node.bulletins.digest("members") == scene.board.register.accepted["members"].digest
         assert [digest for each in node.changes.held_back for digest in each()] == []
-        assert "bob" in node.owners.all()
+        assert sorted(node.owners.all()) == ["bob", "drill"]
         assert not [each for each in node.warnings() if "bob" in each]
 
 
