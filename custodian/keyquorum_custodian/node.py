@@ -391,7 +391,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         clock=clock,
     )
     waiting = WaitingPeriods(store, reader, steady, config.waiting_period, gate.require_roster)
-    no_listed_third = partial(require_no_listed_third, bulletins, owners, requests)
+    no_listed_third = partial(require_no_listed_third, bulletins, reader.changes, owners, requests)
     _vouch_for_transfers(waiting, control, withdrawn, roster, reader.changes, bulletins, no_listed_third)
     waiting.words[Notice.KIND] = release_in_words
     reader.changes.offers.append(

@@ -36,7 +36,7 @@ def owner_add(
         name, identity = add_owner(config.path(config.owners), public, canary=canary)
         if (members := DocumentReview(config).installed(MEMBERS)) is not None:
             notes, listed = RequestIdentities(config.directory), dict(listed_owners(members.body)).get(name, "")
-            notes.note_added(name, members.digest, listed)
+            notes.note_added(name, members.digest, listed, identity.fingerprint)
             # An owner from the board still needs the list of members, but earlier lists no longer limit its keys.
             if listed and Owners(config.path(config.owners)).requests().get(name) == listed:
                 notes.note_by_hand(name, members.digest)

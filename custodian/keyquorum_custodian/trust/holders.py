@@ -34,6 +34,7 @@ class RequestIdentities:
 
     ``NAME.by-hand`` has the digest of a list of members whose owner of this name the admin has also added by hand.
     ``NAME.added`` has the digest of the list at the last ``owner add``, and ``NAME.listed`` the name's request in it.
+    ``REQUEST.by-admin`` has the fingerprint that was added then.
     ``copied`` has the listed requests whose keys have come from the board."""
 
     def __init__(self, directory: Path) -> None:
@@ -51,14 +52,20 @@ class RequestIdentities:
     def is_known(self, digest: str) -> bool:
         return bool(self._read(digest))
 
-    def note_added(self, name: str, members: str, request: str) -> None:
+    def note_added(self, name: str, members: str, request: str, fingerprint: str) -> None:
         """Raises ``STORAGE``."""
+        if request:
+            replace_file(self._folder / f"{request}.by-admin", fingerprint.encode())
         replace_file(self._folder / f"{name}.listed", request.encode())
         replace_file(self._folder / f"{name}.added", members.encode())
 
     def added(self, name: str) -> tuple[str, str]:
         """The digests of that list and that request. Each can be empty."""
         return self._read(f"{name}.added"), self._read(f"{name}.listed")
+
+    def by_admin(self, request: str) -> str:
+        """The fingerprint that the admin has added while this request was listed, or an empty text."""
+        return self._read(f"{request}.by-admin")
 
     def note_copied(self, requests: set[str]) -> None:
         """Raises ``STORAGE``."""

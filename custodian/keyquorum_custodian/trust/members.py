@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -70,20 +71,27 @@ def require_not_removed(
 
 
 def require_no_listed_third(
-    bulletins: Bulletins, owners: Owners, identities: RequestIdentities, transfer: Transfer
+    bulletins: Bulletins, changes: Changes, owners: Owners, identities: RequestIdentities, transfer: Transfer
 ) -> None:
     """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) unless each listed request with the name of an owner's own
     transfer is known as the giver's or the heir's. The operators' transfer gives only recoverable keys."""
     if transfer.by_operators:
         return
     name, lists = transfer.owner, (bulletins.last(ADMITTED), *(each.value for each in bulletins.upcoming(ADMITTED)))
-    for request in {request for each in lists for listed, request in each or () if listed == name}:
-        fingerprint = identities.of(request)
-        if not identities.is_known(request) and request in (owners.requests().get(name), identities.added(name)[1]):
+    requests = {request for each in lists for listed, request in each or () if listed == name}
+    # The name's last request can be listed again without a new mark, so its return would not cancel the transfer.
+    if last := changes.newest(renamed(name)) or changes.newest(first_named(name)):
+        requests.add(last.means)
+    for request in requests:
+        if identities.is_known(request):
+            fingerprint = identities.of(request)
+        elif owners.requests().get(name) == request:
             fingerprint = owners.fingerprint_in_file(name)
+        else:
+            fingerprint = identities.by_admin(request)
         # The coordinator could withhold the present owner's request, and have a former owner give the name away.
         if fingerprint not in (transfer.identity.fingerprint, transfer.heir_fingerprint):
-            raise RefusedError(Reason.UNKNOWN_OWNER, f"the list of members may have another identity as {name}")
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"the last listed {name} may be another identity")
 
 
 def _require_staying(bulletins: Bulletins, name: str, request: str) -> None:

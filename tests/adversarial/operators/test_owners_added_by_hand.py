@@ -241,3 +241,21 @@ def test_a_server_notices_a_third_identity_while_the_coordinator_is_silent(scene
     scene.remove("dora")
     scene.passes(transfers.PERIOD)
     assert [len(each.waiting.offers()) for each in scene.committee.nodes.values()] == [0, 1, 1]
+
+
+@modes
+def test_no_transfer_is_counted_while_the_last_listed_owner_could_return(scene):
+    scene.joins(fresh(scene))
+    enter(scene.committee, scene.order("members", {}))
+    assert scene.asks(dora := by_hand(scene)) == "ok"
+    scene.announce(dora, name="dora")
+    scene.passes(transfers.PERIOD)
+    assert scene.offers() == []
+
+
+def test_a_transfer_outlasts_the_file_of_its_giver(scene):
+    scene.joins(fresh(scene))
+    scene.announce(by_hand(scene), name="dora")
+    scene.remove("dora")
+    scene.passes(transfers.PERIOD)
+    assert len(scene.offers()) == 3
