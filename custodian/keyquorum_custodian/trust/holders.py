@@ -109,6 +109,9 @@ def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> li
     found = [(mark.index, mark.means, identities.of(mark.means)) for mark in marks]
     # While an owner that was added by hand had the name here, operators could have listed a first holder of their own.
     if (listed := changes.index_of(identities.by_hand(name))) is not None:
+        # The coordinator could withhold that owner's first request, so that a later holder is left out too.
+        who = next((each[2] for each in reversed(found) if each[0] <= listed), "")
+        listed = min([listed, *(each.leaf for each in possible_entries(name, who, changes, identities) if each.leaf)])
         found = found[max((index for index, each in enumerate(found) if each[0] <= listed), default=0) :]
     return [
         Holder(since, frozenset(request for _, request, other in found if other == who))

@@ -56,8 +56,11 @@ def require_not_removed(
     if (accepted := bulletins.last(ADMITTED)) is not None:
         lists.append((changes.index_of(bulletins.digest(MEMBERS)), bulletins.last_version(ADMITTED), accepted))
     entries = possible_entries(name, identity.fingerprint, changes, identities) if lists else []
+    passed_on = changes.at(renamed(name).tag, MAX_INTEGER) if entries else None
+    # If its entry returned, the file would get the keys of the holders in between.
+    was_replaced = passed_on is not None and any(0 < each.leaf < passed_on.index for each in entries)
     # The coordinator could withhold the request, so that the owner's file never comes under the list.
-    if any(
+    if was_replaced or any(
         (name, entry.request) not in owners and entry.is_before(leaf, version)
         for entry in entries
         for leaf, version, owners in lists

@@ -247,7 +247,8 @@ def test_a_server_notices_a_third_identity_while_the_coordinator_is_silent(scene
 def test_no_transfer_is_counted_while_the_last_listed_owner_could_return(scene):
     scene.joins(fresh(scene))
     enter(scene.committee, scene.order("members", {}))
-    assert scene.asks(dora := by_hand(scene)) == "ok"
+    dora = by_hand(scene)
+    assert scene.asks(dora) == "ok"
     scene.announce(dora, name="dora")
     scene.passes(transfers.PERIOD)
     assert scene.offers() == []
@@ -259,3 +260,16 @@ def test_a_transfer_outlasts_the_file_of_its_giver(scene):
     scene.remove("dora")
     scene.passes(transfers.PERIOD)
     assert len(scene.offers()) == 3
+
+
+@pytest.mark.parametrize(("returns_with", "reason"), [("old", Reason.UNKNOWN_OWNER), ("new", Reason.POLICY)])
+def test_a_returning_owner_gets_no_epoch_of_the_holder_in_between(scene, monkeypatch, returns_with, reason):
+    first = scene.joins(dora := by_hand(scene))
+    monkeypatch.setattr(transfers, "Register", Register)
+    scene.joins(fresh(scene))
+    scene.generate("key-3")
+    if returns_with == "new":
+        scene.joins(dora)
+    else:
+        enter(scene.committee, scene.order("members", {"owner dora": first.digest}))
+    assert scene.asks(dora, key_id="key-3") == reason
