@@ -113,8 +113,11 @@ def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> li
         who = next((each[2] for each in reversed(found) if each[0] <= listed), "")
         listed = min([listed, *(each.leaf for each in possible_entries(name, who, changes, identities) if each.leaf)])
         found = found[max((index for index, each in enumerate(found) if each[0] <= listed), default=0) :]
+        # That request could also be a decoy. So no one gets the epochs between it and the owner's known request.
+        known = next((index for index, each in enumerate(found) if each[2] == who), 0)
+        found[:known] = [(each[0], "", "no one" if index else who) for index, each in enumerate(found[:known])]
     return [
-        Holder(since, frozenset(request for _, request, other in found if other == who))
+        Holder(since, frozenset(request for _, request, other in found if other == who and request))
         for index, (since, _, who) in enumerate(found)
         if index == 0 or found[index - 1][2] != who
     ]

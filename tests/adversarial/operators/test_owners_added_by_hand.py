@@ -273,3 +273,15 @@ def test_a_returning_owner_gets_no_epoch_of_the_holder_in_between(scene, monkeyp
     else:
         enter(scene.committee, scene.order("members", {"owner dora": first.digest}))
     assert scene.asks(dora, key_id="key-3") == reason
+
+
+def test_a_withheld_decoy_gives_a_stranger_no_epoch_and_takes_no_earlier_one(scene, monkeypatch):
+    dora = by_hand(scene)
+    scene.joins(fresh(scene))
+    monkeypatch.setattr(transfers, "Register", Register)
+    scene.joins(stranger := fresh(scene))
+    scene.generate("key-3")
+    scene.joins(dora)
+    assert scene.asks(dora) == "ok"
+    scene.joins(stranger)
+    assert [scene.asks(stranger, key_id=each) for each in ("key-1", "key-3")] == [Reason.POLICY] * 2
