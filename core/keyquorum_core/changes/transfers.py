@@ -458,6 +458,10 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
     steps = [] if first is None else steps_from(first.means, state.newest)
     # A second transfer must not hide that operators ordered an earlier one.
     if all(step.heir_fingerprint != own for step, _ in steps):
+        # The coordinator could keep a former owner's transfer until a later owner has passed the name on.
+        is_overtaken = began is not None and any(mark.index > began.index for _, mark in steps)
+        if is_overtaken and not found.by_operators:  # check
+            return None
         marks[transferred(found.owner)] = own
         # The grants and services of the earlier chain go on, so their heir must be able to find them.
         if first is not None:

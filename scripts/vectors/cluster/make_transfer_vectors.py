@@ -116,6 +116,28 @@ def _one_name() -> list[_Row]:
     ]
 
 
+def _kept_back() -> list[_Row]:
+    """The end of a former owner's transfer comes after a later owner has passed the name on."""
+    giver, heir = (identity(each).public.fingerprint for each in ("later owner", "later heir"))
+    former = _almost("a former owner's transfer", "former owner", "lab", "former heir", "lab")
+    later, last = (
+        _almost("a later owner's transfer", "later owner", "lab", "later heir", "team"),
+        FIRST.custodians[1].id,
+    )
+    over = {
+        _mark(later[0][1]): "over",
+        transfers.retired(giver): f"lab team {heir} owner",
+        transfers.heirs_name(heir): "team",
+        transfers.transferred("lab"): giver,
+    }
+    return [
+        *former,
+        *later,
+        _counts("a later owner's transfer: over", later[0][1], last, over),
+        _counts("a former owner's transfer: cancelled", former[0][1], last, {_mark(former[0][1]): "cancelled"}),
+    ]
+
+
 def _replaced_operators(listed: bytes) -> list[_Row]:
     value, (a, b, *_) = replace(_offer("gina", "gina", "bob", "bob"), by_operators=True), FIRST.custodians
     ordered, operators = transfer(value, "ann"), (Operator("per", identity("per").public),)
@@ -245,6 +267,7 @@ def ledger() -> list[_Row]:
             {Topic("members"): "1", standing.renamed("alice"): "bb" * 32},
         ),
         *_one_name(),
+        *_kept_back(),
         *_replaced_operators(revocations([], [alice], revoke)),
     ]
 

@@ -1,16 +1,19 @@
 """The coordinator ends a transfer's period, and keeps that from being decided."""
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cli.operators.transfer import _in_words
+from keyquorum_core.changes import waiting
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.scenes import transfers
 from tests.support.scenes.changes import enter, signed_statements
@@ -60,3 +63,19 @@ def test_an_undecided_cancellation_gives_a_warning(made, caplog):
     enter(committee, sign_bulletin(change, [made.hospital.identity]), names=two, cosigners=two)
     assert asyncio.run(client(committee, two).owner("hospital")).transfers == ()
     assert "not decided yet" in caplog.text
+
+
+def test_kept_words_take_no_name_from_a_later_owners_heir(made):
+    old, heir, new = (replace(made.hospital, name="dora", identity=Identity.generate()) for _ in range(3))
+    made.passes(transfers.PERIOD)
+    enter(made.committee, *made.offers())
+    made.joins(old)
+    digest = name_of(made.announce(old, heir, name="dora")).digest
+    made.passes(transfers.PERIOD)
+    words = made.offers()
+    made.joins(new)
+    made.generate("key-3")
+    made.transfer(new, name="dora")
+    enter(made.committee, *words)
+    assert made.node.changes.newest(waiting.topic(digest)).means == waiting.CANCELLED
+    assert made.asks(replace(made.bob, name="dora"), key_id="key-3") == "ok"
