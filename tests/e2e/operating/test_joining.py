@@ -109,7 +109,7 @@ def test_the_inbox_names_the_custodian_that_holds_a_change_back(cluster):
         view = inbox.view()
         last = view.base("members")
         assert view.in_ledger["members"].digest == last.digest
-        made = replace(last.content, version=last.version + 1, body={**last.body, "owner bob": "0" * 64})
+        made = replace(last.content, version=last.version + 1, body={**last.body, "worker spare": "0" * 64})
         inbox.propose(Document.peek(sign_bulletin(view.as_change(made), ())))
     assert sign_all(cluster, "per") == ["members"]
     until(lambda: members().get("not_in_force_at") == {"is-1": "the change waits for its admin"})
