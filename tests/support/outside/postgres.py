@@ -39,14 +39,17 @@ def _programs() -> Path:
     return Path(on_path).parent
 
 
-def _unprivileged() -> dict[str, object]:
-    """Return the subprocess arguments that run as another user, because PostgreSQL refuses to run as root."""
+def _unprivileged(folder: Path) -> list[str]:
+    """Give the folder to another user, because PostgreSQL refuses to run as root. Return the words that run as it."""
     if os.getuid() != 0:
-        return {}
+        return []
     for name in ("postgres", "nobody"):
         with contextlib.suppress(KeyError):
             entry = pwd.getpwnam(name)
-            return {"user": entry.pw_uid, "group": entry.pw_gid, "extra_groups": []}
+            for path in (folder, *folder.iterdir()):
+                os.chown(path, entry.pw_uid, entry.pw_gid)
+            # With ``user=``, subprocess runs gRPC's fork handlers, and these sometimes crash the child.
+            return ["setpriv", f"--reuid={entry.pw_uid}", f"--regid={entry.pw_gid}", "--clear-groups"]
     pytest.skip("PostgreSQL does not run as root, and there is no user postgres or nobody")
 
 
@@ -157,7 +160,6 @@ def bouncer(server: Postgres, mode: str) -> Iterator[int]:
     program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         pytest.skip("no PgBouncer here: install pgbouncer (Debian) and run again")
-    somebody = _unprivileged()
     folder = Path(tempfile.mkdtemp(prefix="kq-bouncer-", dir="/dev/shm" if Path("/dev/shm").is_dir() else None))
     port = choose_port()
     (folder / "users").write_text('"keyquorum" ""\n')
@@ -166,10 +168,7 @@ def bouncer(server: Postgres, mode: str) -> Iterator[int]:
         f"listen_port = {port}\nauth_type = trust\nauth_file = {folder}/users\npool_mode = {mode}\n"
         f"unix_socket_dir =\nlogfile = {folder}/log\npidfile =\n"
     )
-    if somebody:
-        for path in (folder, *folder.iterdir()):
-            os.chown(path, int(str(somebody["user"])), int(str(somebody["group"])))
-    running = subprocess.Popen([program, folder / "ini"], cwd=folder, stderr=subprocess.DEVNULL, **somebody)  # type: ignore[call-overload]
+    running = subprocess.Popen([*_unprivileged(folder), program, folder / "ini"], cwd=folder, stderr=subprocess.DEVNULL)
     try:
         _wait(Postgres(port), running, folder / "log")
         yield port
@@ -182,25 +181,23 @@ def bouncer(server: Postgres, mode: str) -> Iterator[int]:
 @contextlib.contextmanager
 def postgres(address: str = "") -> Iterator[Postgres]:
     """With an ``address`` in the test's own network namespace, it also listens there, and asks for a password."""
-    programs, somebody = _programs(), _unprivileged()
+    programs = _programs()
     folder = Path(tempfile.mkdtemp(prefix="kq-pg-", dir="/dev/shm" if Path("/dev/shm").is_dir() else None))
     try:
-        if somebody:
-            os.chown(folder, int(str(somebody["user"])), int(str(somebody["group"])))
-        data = folder / "data"
-        options: dict[str, object] = {"cwd": folder, "stdin": subprocess.DEVNULL, **somebody}
+        data, as_user = folder / "data", _unprivileged(folder)
+        options: dict[str, object] = {"cwd": folder, "stdin": subprocess.DEVNULL}
         made = subprocess.run(
-            [programs / "initdb", "-D", data, "-U", "keyquorum", "-A", "trust", "--no-sync", "-E", "UTF8"],
+            [*as_user, programs / "initdb", "-D", data, "-U", "keyquorum", "-A", "trust", "--no-sync", "-E", "UTF8"],
             capture_output=True, check=False, timeout=120, **options,
         )  # type: ignore[call-overload]  # fmt: skip
-        assert made.returncode == 0, made.stderr
+        assert made.returncode == 0, made
         if address:
             with (data / "pg_hba.conf").open("a") as rules:
                 rules.write("host all all all scram-sha-256\n")
         port, hosts = choose_port(), f"127.0.0.1,{address}".rstrip(",")
         with (folder / "log").open("wb") as log:
             server = subprocess.Popen(
-                [programs / "postgres", "-D", data, "-h", hosts, "-p", str(port), "-k", "", "-c", "fsync=off"],
+                [*as_user, programs / "postgres", "-D", data, "-h", hosts, "-p", str(port), "-k", "", "-F"],
                 stdout=log, stderr=log, **options,
             )  # type: ignore[call-overload]  # fmt: skip
         try:
