@@ -17,6 +17,8 @@ from functools import cache, partial
 from pathlib import Path
 
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.ceremony.states import PLAN_SKEW
 from keyquorum_core.changes import transfers
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.topics import Topic
@@ -74,6 +76,7 @@ from keyquorum_custodian.transitions.confirmations import Confirmations
 from keyquorum_custodian.transitions.continuation import NewLog
 from keyquorum_custodian.transitions.decisions import Decisions
 from keyquorum_custodian.transitions.rosters import Rosters, keep_handover
+from keyquorum_custodian.trust.added_owners import AddedOwners
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.awaited_owners import AwaitedOwners
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
@@ -88,6 +91,7 @@ from keyquorum_custodian.trust.members import (
     require_no_listed_third,
     require_not_removed,
 )
+from keyquorum_custodian.trust.name_keys import NameKeys
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_custodian.trust.team_members import TeamMembers
@@ -129,6 +133,7 @@ class Node:
     gate: Gate
     owners: Owners
     awaited_owners: AwaitedOwners
+    added_owners: AddedOwners
     control: Control
     waiting: WaitingPeriods
     data_notices: DataNotices
@@ -221,7 +226,7 @@ class Node:
             )
         self.owners.all()
         out += [f"owner file {name} is skipped: {problem}" for name, problem in sorted(self.owners.broken.items())]
-        out += self.awaited_owners.warnings()
+        out += self.awaited_owners.warnings() + self.added_owners.look()
         if (renewal := prepared(self.config, self.keystore)) is not None:
             fingerprint = renewal.card.custodian.identity.fingerprint
             out.append(
@@ -367,13 +372,17 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     owners = Owners(config.path(config.owners), partial(require_member, bulletins), not_removed)
     awaited_owners = AwaitedOwners(bulletins, owners, JoiningStore(config.directory))
     reader.changes.held_back.append(awaited_owners.held_back)
-    control = Control(owners, reader.changes, requests)
+    control = Control(owners, reader.changes)
+    latest_date = partial(_latest_date, store, clock)
+    added_owners = AddedOwners(config, owners, control, latest_date, ledger_decides=bool(roster.cluster_id))
+    added_owners.look()
     gate = Gate(
         config.id,
         roster_expires_at=roster.expires_at,
         owners=owners,
         delegates=Delegates(config.id, reader.changes, control, bulletins, cache(store.recipient)),
         control=control,
+        name_keys=NameKeys(owners, control, reader.changes, requests, added_owners),
         epochs=epochs,
         canary=canary,
         leases=leases,
@@ -422,7 +431,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         if roster.cluster_id
         else owners
     )
-    of_signers = Control(listed, reader.changes, requests)
+    of_signers = Control(listed, reader.changes)
     notices = DataNotices(
         store,
         of_signers,
@@ -477,6 +486,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         gate=gate,
         owners=owners,
         awaited_owners=awaited_owners,
+        added_owners=added_owners,
         control=control,
         waiting=waiting,
         data_notices=notices,
@@ -493,6 +503,12 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         clock=clock,
         started_at=now,
     )
+
+
+def _latest_date(store: Keystore, clock: Callable[[], float]) -> int:
+    # The coordinator could date a plan ahead, and finish its ceremony only at the other custodians.
+    now = int(clock())
+    return max([now, *(CeremonyPlan.parse(row.plan).created_at for row in store.ceremonies(since=now - PLAN_SKEW))])
 
 
 def _vouch_for_transfers(

@@ -1,10 +1,11 @@
-"""The parsers of links, words, items on a board, and cluster.yaml."""
+"""The parsers of links, words, items on a board, added owners, and cluster.yaml."""
 
 from keyquorum.admin.inbox.declaration import read_declaration
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.joining.link import Link
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.words import parse_words
+from keyquorum_custodian.trust.added_owners import read_added
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
 
@@ -30,5 +31,6 @@ JOINING = (
     Target("words", lambda data: parse_words(data.decode("latin-1"), "someone"), lambda: [_WORDS]),
     Target("join-request", JoinRequest.parse, _seeds("request")),
     Target("board-document", Document.peek, _seeds("members", "refusal")),
+    Target("added-owners", read_added, lambda: [b'{"dora": {"fingerprint": "%b", "until": 1}}' % (b"ab" * 32)]),
     Target("cluster-yaml", read_declaration, lambda: [_CLUSTER % _WORDS]),
 )

@@ -26,7 +26,7 @@ def owner_add(
     from keyquorum_core.joining.documents import MEMBERS, listed_owners
     from keyquorum_custodian.config import load_config
     from keyquorum_custodian.trust.holders import RequestIdentities
-    from keyquorum_custodian.trust.owners import Owners, add_owner
+    from keyquorum_custodian.trust.owners import add_owner
     from keyquorum_custodian.trust.review import DocumentReview
     from keyquorum_runtime.disk.files import read_bytes
 
@@ -34,12 +34,11 @@ def owner_add(
         config = load_config(directory)
         public = read_bytes(file, "the owner's public identity")
         name, identity = add_owner(config.path(config.owners), public, canary=canary)
+        notes = RequestIdentities(config.directory)
         if (members := DocumentReview(config).installed(MEMBERS)) is not None:
-            notes, listed = RequestIdentities(config.directory), dict(listed_owners(members.body)).get(name, "")
+            listed = dict(listed_owners(members.body)).get(name, "")
             notes.note_added(name, members.digest, listed, identity.fingerprint)
-            # An owner from the board still needs the list of members, but earlier lists no longer limit its keys.
-            if listed and Owners(config.path(config.owners)).requests().get(name) == listed:
-                notes.note_by_hand(name, members.digest)
+        notes.announce(name, identity.fingerprint)
         if as_json:
             typer.echo(json.dumps({"owner": name, "fingerprint": identity.fingerprint, "canary": canary}))
         else:

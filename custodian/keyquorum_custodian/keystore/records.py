@@ -193,8 +193,9 @@ class SeedRecords(Vault):
 
     # -- ceremonies ------------------------------------------------------------------------------------------------
 
-    def ceremonies(self) -> tuple[CeremonyRow, ...]:
-        return self._ceremonies("ORDER BY updated_at, ceremony_id")
+    def ceremonies(self, since: int = 0) -> tuple[CeremonyRow, ...]:
+        """Those that have changed at the unix time ``since`` or later."""
+        return self._ceremonies("WHERE updated_at >= ? ORDER BY updated_at, ceremony_id", since)
 
     def ceremonies_of(self, key_id: str, epoch: int) -> tuple[CeremonyRow, ...]:
         """All ceremonies for this epoch, ended ones too."""

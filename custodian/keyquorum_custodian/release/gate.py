@@ -77,6 +77,7 @@ from keyquorum_custodian.release.services import check_service, require_in_force
 from keyquorum_custodian.release.slots import check_slots
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.trust.name_keys import NameKeys
 from keyquorum_custodian.trust.owners import Owners
 
 __all__ = ["CHECKS", "LEAF_SKEW", "Gate", "ReleaseRequest"]
@@ -175,6 +176,7 @@ class Gate:
         owners: Owners,
         delegates: Delegates,
         control: Control,
+        name_keys: NameKeys,
         epochs: Epochs,
         appraisals: Appraisals,
         canary: Canary,
@@ -197,6 +199,7 @@ class Gate:
         self._owners = owners
         self._delegates = delegates
         self._control = control
+        self._name_keys = name_keys
         self._epochs = epochs
         self._appraisals = appraisals
         self._canary = canary
@@ -588,7 +591,7 @@ class Gate:
         )
         if isinstance(verified.manifest, KeyRequest) and not case.data.sets:
             # Such a key depends on the owner's name alone, and a later identity can have the same name.
-            self._control.require_derivable(verified.manifest.owner, case.epoch)
+            self._name_keys.require(verified.manifest.owner, case.epoch)
         # What follows from signed bytes is cached. Owners, epochs and grants can end at any time.
         self._data_sets.check(case.data, case.revocations, case.now)
         for header, _ in case.data.sets:

@@ -243,6 +243,8 @@ class CustodianServer:
                 self._node.reader.settle()  # its admin may have approved a roster
                 if self._node.rosters.follow():
                     self._new_roster()
+            with self._reported("recording added owners"):
+                self._node.added_owners.look()
             with self._reported("checking waiting periods"):
                 self._node.waiting.check_counts()  # its admin may have given a name to another owner
             with self._reported("revoking leases"):

@@ -7,7 +7,9 @@
 - ``awaited_owners``: the listed owners whose keys have not come yet
 - ``owners``: operators, owners and hardware, read from files
 - ``control``: which identity controls an owner's name, and what it has inherited
-- ``holders``: who has had an owner's name, and when
+- ``holders``: which requests have had an owner's name, and when
+- ``added_owners``: which identity the admin has given a name, and until when
+- ``name_keys``: who gets the keys that depend on a name alone
 - ``team_members``: whether a team's delegate was a member at a leaf
 - ``collateral``: the vendors' newest revocations
 - ``bulletins``: the documents that the cluster's operators signed

@@ -16,7 +16,6 @@ from keyquorum_core.changes.transfers import (
     Transfer,
     acceptance_topic,
     follow,
-    recovered,
     require_accepted,
     retired,
     retired_error,
@@ -33,30 +32,29 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.trust.holders import Holder, RequestIdentities, holders_of
 from keyquorum_custodian.trust.owners import Owners
 
-__all__ = ["Control"]
+__all__ = ["Control", "Epoch", "not_inherited"]
 
 _Steps = Sequence[tuple[Step, InForce]]
 
 
-class _Epoch(Protocol):
+class Epoch(Protocol):
     """What an epoch's certificate says."""
 
     key_id: str
     epoch: int
     policy: KeyPolicy
     certificate_digest: str
+    created_at: int
 
 
 class Control:
     """Used from one thread. Methods raise :class:`RefusedError`, and the errors of :meth:`Owners.identity`."""
 
-    def __init__(self, owners: Owners, changes: Changes, requests: RequestIdentities) -> None:
+    def __init__(self, owners: Owners, changes: Changes) -> None:
         self._owners = owners
         self._changes = changes
-        self._requests = requests
 
     def identity(self, name: str) -> PublicIdentity:
         """The one identity that may sign for this name now. Raises ``UNKNOWN_OWNER`` and ``LEDGER_UNWITNESSED``."""
@@ -177,41 +175,35 @@ class Control:
         if any(step.by_operators for step, _ in self._steps_from(signer)):
             revocations.require_standing("owner", signer.fingerprint)
 
-    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: _Epoch) -> None:
+    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: Epoch) -> None:
         """``user`` may use what ``earlier`` has sealed to this epoch. Raises ``UNKNOWN_OWNER``, ``POLICY``."""
         if user == earlier:
             return
         for step, mark in self._steps_from(earlier):
             if step.by_operators:
-                self._require_recoverable(name, epoch, self._changes.index_of(mark.digest))
+                self.require_recoverable(name, epoch, self._changes.index_of(mark.digest))
             if step.heir_fingerprint == user.fingerprint:
                 return
         # Anyone could ask for another owner's data, or grant it.
         raise _of_another(name, earlier, user)
 
-    def require_derivable(self, name: str, epoch: _Epoch) -> None:
-        """Whoever controls this name may get this epoch's keys that depend on the name alone. Raises ``POLICY``."""
-        steps, request = self._steps_of(name), self._owners.request_of(name)
-        keeps_name = not steps or steps[-1][0].heir == name
-        # This custodian's own admin has given the name to this identity.
-        if (keeps_name and not request) or epoch.policy.canary:
-            return
-        holders = holders_of(name, self._changes, self._requests)
-        if keeps_name:
-            is_own = not holders or request in self._holder_at(holders, epoch).requests
-            is_heir = bool(steps) and self.person(name).fingerprint == steps[-1][0].heir_fingerprint
-            # Operators could read any owner's files by giving its name to another identity, also to an earlier one.
-            if not is_own and not is_heir:
-                raise _not_inherited(name, epoch, f"another identity had the name {name}")
-            if not steps or (self._has_stayed(name, steps) and (is_own or self._was_handed_on(name, steps, holders))):
-                return
-        given = [each.since for each in holders[1:]]
-        # A list of members has no say about a name that another owner has inherited.
-        if not keeps_name and (inherited := self._changes.index_of(steps[-1][1].digest)) is not None:
-            given = [each for each in given if each < inherited]
-        marks = *self._changes.restricting(recovered(name)), *(mark for step, mark in steps if step.by_operators)
-        for place in (*given[-1:], *(self._changes.index_of(each.digest) for each in marks)):
-            self._require_recoverable(name, epoch, place)
+    def steps_between(self, earlier: str, later: str) -> _Steps:
+        """The transfers that lead from one fingerprint to another that is not retired, if there are any. Raises
+        ``LEDGER_UNWITNESSED``."""
+        steps = steps_from(earlier, self._changes.newest) if earlier else []
+        if not steps or steps[-1][0].heir_fingerprint != later:
+            return []
+        self._require_decided(steps)
+        return steps
+
+    def is_closed_to(self, name: str, fingerprint: str) -> bool:
+        """Whether an owner with another name has inherited this one for good, and not from this identity."""
+        first = self._changes.decided(transferred(name))
+        steps = [] if first is None else steps_from(first.means, self._changes.decided)
+        if not steps or steps[-1][0].heir == name:
+            return False
+        own = steps_from(fingerprint, self._changes.decided)
+        return not own or own[-1][0].heir_fingerprint != steps[-1][0].heir_fingerprint
 
     def require_credible(self, transfer: Transfer) -> None:
         """This custodian can vouch for the names in a transfer. The ledger alone knows no owners."""
@@ -258,27 +250,6 @@ class Control:
         if present != transfer.identity and present.fingerprint != transfer.heir_fingerprint:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.owner} has another identity")
 
-    def _holder_at(self, holders: Sequence[Holder], epoch: _Epoch) -> Holder:
-        """The one that had the name when the epoch was made, or else the first one."""
-        made = self._changes.index_of(epoch.certificate_digest)
-        return next((each for each in reversed(holders) if made is not None and each.since < made), holders[0])
-
-    def _has_stayed(self, name: str, steps: _Steps) -> bool:
-        """Whether these are all transfers of the name, and none has taken it away from the list of members."""
-        mark = self._changes.newest(transferred(name))
-        is_only = mark is not None and self._changes.at(transferred(name).tag, mark.index) is None
-        return is_only and all(step.owner == step.heir == name for step, _ in steps)
-
-    def _was_handed_on(self, name: str, steps: _Steps, holders: Sequence[Holder]) -> bool:
-        """Whether each earlier holder of the name has signed one of these steps itself."""
-        for signer in self.earlier(name):
-            signed = self._changes.newest(transfer_topic(signer.fingerprint))
-            begun = None if signed is None else self._changes.index_of(signed.digest)
-            if begun is None or begun < holders[0].since:  # this signer was in no list
-                return False
-        # The list had each signer and the heir, so one more holder would be a stranger.
-        return len(holders) <= len(steps) + 1 and not any(step.by_operators for step, _ in steps)
-
     def _steps_from(self, identity: PublicIdentity) -> _Steps:
         return steps_from(identity.fingerprint, self._changes.newest)
 
@@ -297,12 +268,13 @@ class Control:
                     next_step="It counts when a deciding set has. See who is missing with `keyquorum cluster status`.",
                 )
 
-    def _require_recoverable(self, name: str, epoch: _Epoch, given: int | None) -> None:
+    def require_recoverable(self, name: str, epoch: Epoch, given: int | None) -> None:
+        """The operators' step in the leaf ``given`` passes this epoch on. Raises ``POLICY``."""
         made = self._changes.index_of(epoch.certificate_digest)
         is_later = made is not None and given is not None and made > given  # the earlier identity has never used it
         # Operators could take any owner's data, also after they have changed the key's policy for that.
         if not epoch.policy.recoverable and not is_later:
-            raise _not_inherited(name, epoch, f"the operators gave the name {name} to another identity")
+            raise not_inherited(name, epoch, f"the operators gave the name {name} to another identity")
 
 
 def _of_another(name: str, identity: PublicIdentity, present: PublicIdentity) -> RefusedError:
@@ -315,7 +287,7 @@ def _of_another(name: str, identity: PublicIdentity, present: PublicIdentity) ->
     )
 
 
-def _not_inherited(name: str, epoch: _Epoch, why: str) -> RefusedError:
+def not_inherited(name: str, epoch: Epoch, why: str) -> RefusedError:
     allowed = "Operators can transfer it" if epoch.policy.recoverable else "Its policy lets only that owner transfer it"
     return RefusedError(
         Reason.POLICY,

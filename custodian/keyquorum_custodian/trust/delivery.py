@@ -190,7 +190,7 @@ class Delivery:
                 (folder / f"{name}.json").unlink(missing_ok=True)
             elif not (folder / f"{name}.json").exists():
                 added.add(digest)
-        self._note_identities(register, listed - added, members)
+        self._note_identities(register, listed - added)
         for digest in listed - added:
             request = register.requests.get(digest)
             # Operators read the name in the list. The request must not give its keys another name or role.
@@ -206,18 +206,13 @@ class Delivery:
         left = {digest: name for digest, name in unnamed.items() if digest in listed - added}
         self._memory.note(owners=json.dumps(left).encode(), **{ADDED: json.dumps(sorted(added)).encode()})
 
-    def _note_identities(self, register: Register, new: set[str], members: Document) -> None:
+    def _note_identities(self, register: Register, new: set[str]) -> None:
         """An owner keeps its keys when it joins, also if it has joined before or was added by hand."""
         requests = [each for each in register.requests.values() if each.role in _WITH_OWNER] if new else []
         people = {each.person for each in requests if each.digest in new}
         identities = RequestIdentities(self._config.directory)
         for request in (each for each in requests if each.person in people):
             identities.note(request)
-        known, listed = Owners(self._config.path(self._config.owners)), listed_owners(members.body)
-        files = known.all() if requests else {}
-        for request in (each for each in requests if each.digest in new and (each.name, each.digest) in listed):
-            if files.get(request.name) == request.person[1] and not known.request_of(request.name):
-                identities.note_by_hand(request.name, members.digest)
 
 
 def _stamp(path: Path) -> Stamp | None:

@@ -1,4 +1,4 @@
-"""Finds out who has had an owner's name, and when (docs/spec/transfer.md, "What operators can pass on").
+"""Finds out which requests have had an owner's name, and whose they are (docs/spec/transfer.md, "Keys of a name").
 
 The ledger's marks name requests to join. An owner that joins again has another request, but is the same holder.
 """
@@ -13,7 +13,7 @@ from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -22,7 +22,7 @@ from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
 
-__all__ = ["REQUESTS", "Entry", "Holder", "RequestIdentities", "holders_of", "possible_entries"]
+__all__ = ["REQUESTS", "Entry", "RequestIdentities", "history_of", "listings", "possible_entries"]
 
 REQUESTS: Final = "requests"
 """A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""
@@ -32,7 +32,7 @@ class RequestIdentities:
     """The fingerprint in each owner's request, in a file with the request's digest as its name. The digest covers the
     identity, so it does not matter who has shown the request.
 
-    ``NAME.by-hand`` has the digest of a list of members whose owner of this name the admin has also added by hand.
+    ``NAME.by-hand`` has the fingerprint of the last ``owner add``, until the running custodian has recorded it.
     ``NAME.added`` has the digest of the list at the last ``owner add``, and ``NAME.listed`` the name's request in it.
     ``REQUEST.by-admin`` has the fingerprint that was added then.
     ``copied`` has the listed requests whose keys have come from the board."""
@@ -77,13 +77,22 @@ class RequestIdentities:
         file = self._folder / "copied"
         return set(content_of(file).decode("ascii", "replace").split()) if file.exists() else None
 
-    def note_by_hand(self, name: str, members: str) -> None:
+    def announce(self, name: str, fingerprint: str) -> None:
         """Raises ``STORAGE``."""
-        replace_file(self._folder / f"{name}.by-hand", members.encode())
+        replace_file(self._folder / f"{name}.by-hand", fingerprint.encode())
 
-    def by_hand(self, name: str) -> str:
-        """The digest of that list, or an empty text."""
-        return self._read(f"{name}.by-hand")
+    def announced(self) -> dict[str, str]:
+        """The fingerprints, by name."""
+        return {file.stem: found for file in self._folder.glob("[!.]*.by-hand") if (found := self._read(file.name))}
+
+    def forget_announced(self, announced: dict[str, str]) -> None:
+        """Raises ``STORAGE``."""
+        try:
+            for name, fingerprint in announced.items():
+                if self._read(f"{name}.by-hand") == fingerprint:
+                    (self._folder / f"{name}.by-hand").unlink(missing_ok=True)
+        except OSError as error:
+            raise UnavailableError(Reason.STORAGE, f"{REQUESTS}/ cannot be written", actual=error.strerror) from None
 
     def _read(self, file: str) -> str:
         with suppress(KeyquorumError):
@@ -92,35 +101,6 @@ class RequestIdentities:
             if SHA256_HEX.fullmatch(found):
                 return found
         return ""
-
-
-class Holder(NamedTuple):
-    """One identity has had the name from leaf ``since`` on, by these requests."""
-
-    since: int
-    requests: frozenset[str]
-
-
-def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> list[Holder]:
-    """The holders of a name in the lists of members, the first one first."""
-    marks = _marks(name, changes)
-    if len(marks) < 2:  # the usual case needs no file
-        return [Holder(mark.index, frozenset({mark.means})) for mark in marks]
-    found = [(mark.index, mark.means, identities.of(mark.means)) for mark in marks]
-    # While an owner that was added by hand had the name here, operators could have listed a first holder of their own.
-    if (listed := changes.index_of(identities.by_hand(name))) is not None:
-        # The coordinator could withhold that owner's first request, so that a later holder is left out too.
-        who = next((each[2] for each in reversed(found) if each[0] <= listed), "")
-        listed = min([listed, *(each.leaf for each in possible_entries(name, who, changes, identities) if each.leaf)])
-        found = found[max((index for index, each in enumerate(found) if each[0] <= listed), default=0) :]
-        # That request could also be a decoy. So no one gets the epochs between it and the owner's known request.
-        known = next((index for index, each in enumerate(found) if each[2] == who), 0)
-        found[:known] = [(each[0], "", "no one" if index else who) for index, each in enumerate(found[:known])]
-    return [
-        Holder(since, frozenset(request for _, request, other in found if other == who and request))
-        for index, (since, _, who) in enumerate(found)
-        if index == 0 or found[index - 1][2] != who
-    ]
 
 
 class Entry(NamedTuple):
@@ -137,7 +117,7 @@ class Entry(NamedTuple):
 
 def possible_entries(name: str, fingerprint: str, changes: Changes, identities: RequestIdentities) -> list[Entry]:
     """The name's entries that may have this identity, without those that had ended at the last ``owner add``."""
-    entries = [Entry(each.means, each.index, _version_at(each.index, changes)) for each in _marks(name, changes)]
+    entries = [Entry(each.means, each.index, _version_at(each.index, changes)) for each in listings(name, changes)]
     # A continuation could leave out both the list with the entry and the one that has ended it.
     for topic in (first_named(name), renamed(name)):
         kept = changes.kept(topic.tag, changes.decided_size)
@@ -158,10 +138,15 @@ def _version_at(leaf: int, log: Changes) -> int:
     return 0 if members is None else int(members.means)
 
 
-def _marks(name: str, log: Changes) -> list[InForce]:
+def listings(name: str, log: Changes) -> list[InForce]:
+    """The marks of the lists that have given this name to another request, in order."""
+    return [*history_of(first_named(name), log), *history_of(renamed(name), log)]
+
+
+def history_of(topic: Topic, log: Changes) -> list[InForce]:
+    """All changes of a topic in this log, in order."""
     found, size = list[InForce](), MAX_INTEGER
-    while (mark := log.at(renamed(name).tag, size)) is not None:
+    while (mark := log.at(topic.tag, size)) is not None:
         found.append(mark)
         size = mark.index
-    first = log.at(first_named(name).tag, size)
-    return [] if first is None else [first, *reversed(found)]
+    return found[::-1]

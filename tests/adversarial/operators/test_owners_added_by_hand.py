@@ -1,12 +1,11 @@
 """Admins add an owner by hand, and the operators' list of members has the same name for a while."""
 
 import asyncio
+import shutil
 from dataclasses import replace
 
 import pytest
 
-import keyquorum_custodian.cli
-from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
@@ -18,7 +17,6 @@ from keyquorum_custodian.server import serve
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.adversarial.owners.test_inherited_notices import counted
-from tests.support.board import command
 from tests.support.scenes import transfers
 from tests.support.scenes.changes import acceptance, enter
 
@@ -33,7 +31,6 @@ def scene(tmp_path, monkeypatch, mode):
     if mode != "shown":
         monkeypatch.setattr(transfers, "Register", lambda *_: Register("demo", None, [], [], 0))
     made = transfers.Scene(tmp_path / "c")
-    made.file = tmp_path / "dora.pub.json"
     yield made
     made.committee.close()
 
@@ -48,11 +45,7 @@ def fresh(scene):
 def by_hand(scene):
     keys = fresh(scene)
     scene.remove("dora")
-    scene.file.write_bytes(PublicKeys("dora", "owner", keys.identity.public, keys.recipient.public).to_bytes())
-    for each in scene.committee.ids:
-        assert "Added" in command(
-            keyquorum_custodian.cli.app, "owner", "add", scene.file, "--dir", scene.committee.directory(each)
-        )
+    scene.owner_add(keys)
     return keys
 
 
@@ -285,3 +278,53 @@ def test_a_withheld_decoy_gives_a_stranger_no_epoch_and_takes_no_earlier_one(sce
     assert scene.asks(dora) == "ok"
     scene.joins(stranger)
     assert [scene.asks(stranger, key_id=each) for each in ("key-1", "key-3")] == [Reason.POLICY] * 2
+
+
+@pytest.mark.parametrize("mode", ["shown"])
+@pytest.mark.parametrize("listed", ["never", "openly", "unseen"])
+def test_an_earlier_holder_gets_no_epoch_of_an_owner_whose_file_is_gone(scene, listed):
+    scene.joins(stranger := fresh(scene))
+    scene.lists()
+    dora = by_hand(scene)
+    scene.generate("key-3")
+    if listed != "never":
+        scene.joins(dora, hidden_from=scene.committee.ids if listed == "unseen" else ())
+        scene.lists()
+    scene.remove("dora")
+    scene.restart()
+    scene.joins(stranger)
+    scene.generate("key-4")
+    assert [scene.asks(stranger, key_id=f"key-{n}") for n in (1, 3, 4)] == [Reason.POLICY, Reason.POLICY, "ok"]
+    scene.owner_add(stranger)
+    assert scene.asks(stranger, key_id="key-3") == "ok"
+
+
+@pytest.mark.parametrize("mode", ["shown"])
+@pytest.mark.parametrize("knows_requests", [True, False])
+def test_a_second_holder_passes_on_its_own_epochs_and_no_others(scene, knows_requests):
+    scene.joins(fresh(scene))
+    scene.joins(dora := fresh(scene))
+    scene.generate("key-3")
+    for _ in range(2):
+        scene.transfer(dora, dora := fresh(scene), name="dora")
+        scene.joins(dora)
+    if not knows_requests:
+        shutil.rmtree(scene.node.config.directory / "requests")
+    assert [scene.asks(dora, key_id=f"key-{n}") for n in (1, 2, 3)] == [Reason.POLICY, Reason.POLICY, "ok"]
+
+
+def test_a_newcomer_under_an_inherited_name_takes_nothing_from_the_heir(scene):
+    scene.transfer(by_hand(scene), name="dora")
+    by_hand(scene)
+    assert scene.asks(replace(scene.bob, name="dora")) == "ok"
+
+
+@pytest.mark.parametrize("mode", ["shown"])
+def test_a_damaged_record_gives_no_keys_away(scene):
+    by_hand(scene)
+    scene.remove("dora")
+    scene.joins(stranger := fresh(scene))
+    replace_file(scene.node.config.directory / "requests" / "added-owners.json", b"{")
+    scene.restart()
+    assert scene.asks(stranger) == Reason.STORAGE
+    assert any("added-owners.json" in each for each in scene.node.warnings())

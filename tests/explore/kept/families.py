@@ -292,7 +292,7 @@ def _erasures() -> Family:
 
 
 def _control(at) -> Control:
-    return Control(SimpleNamespace(identity={"alice": ALICE, "bob": BOB}.get), at.changes, None)
+    return Control(SimpleNamespace(identity={"alice": ALICE, "bob": BOB}.get), at.changes)
 
 
 def _transfers() -> Family:

@@ -71,7 +71,7 @@ class Cluster:
         self.files = {name: who for who, name in OWN_NAMES.items() if who != "second"}
         self.withheld, self.withholds = [], lambda: False
         owners = Stub(identity=lambda name: public(self.files[name]))
-        self.control, self.rights = Control(owners, self.changes, None), families._rights(self.at)
+        self.control, self.rights = Control(owners, self.changes), families._rights(self.at)
         served = Stub(active=lambda *_: _EPOCH, require_served=lambda *_: None)
         self.data_sets = DataSets(self.control, served, served, self.rights)
         self.add(families.roster())

@@ -22,6 +22,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_custodian.cli.owners import owner_add
 from keyquorum_custodian.trust.delivery import Delivery
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
@@ -64,7 +65,14 @@ class Scene(DataScene):
         self.heir = replace(self.bob, name="hospital")
         self.passes(0)
 
+    def look(self):
+        """A server does this every second."""
+        for node in self.committee.nodes.values():
+            assert node.added_owners.look() == []
+
     def generate(self, key_id, **policy):
+        self.look()
+        self.committee.clock.now += 1
         making = Make(self.committee, self.committee.plan(key_id, policy=KeyPolicy(**policy)))
         making.confirm()
         enter(self.committee, making.certificate)
@@ -75,6 +83,7 @@ class Scene(DataScene):
         self.remove(name)
         for each in self.committee.ids:
             add_owner(self.committee.directory(each) / "owners", public, request=request, canary=canary)
+        self.look()
         return keys
 
     def remove(self, name):
@@ -134,20 +143,34 @@ class Scene(DataScene):
         enter(self.committee, self.order("members", {"owner dora": request * 32}))
         return self.admit("dora", request * 32, identity=keys and keys.identity)
 
-    def joins(self, keys, *on_board):
+    def joins(self, keys, *on_board, hidden_from=()):
         """Dora makes a new request with these keys, and is admitted. Custodians take her file from the board."""
         public = PublicKeys("dora", "owner", keys.identity.public, keys.recipient.public).to_bytes()
         request = JoinRequest("demo", "owner", "dora", secrets.token_hex(32), {"csr": b"", "public": public})
+        self.lists(request)
+        self.deliver(request, *on_board, hidden_from=hidden_from)
+        return request
+
+    def lists(self, request=None):
         for node in self.committee.nodes.values():
             DocumentReview(node.config).choose("automatic")
-        enter(self.committee, self.order("members", {"owner dora": request.digest}))
-        board = Register("demo", None, [], [each.encode() for each in (request, *on_board)], 0)
-        for node in self.committee.nodes.values():
+        enter(self.committee, self.order("members", {"owner dora": request.digest} if request else {}))
+
+    def deliver(self, *on_board, hidden_from=()):
+        for name, node in self.committee.nodes.items():
+            shown = [] if name in hidden_from else [each.encode() for each in on_board]
             delivery = Delivery.__new__(Delivery)  # without a connection to a board
             delivery._config, delivery._review = node.config, DocumentReview(node.config)
             delivery._memory = JoiningStore(node.config.directory)
-            delivery._install_owners(board)
-        return request
+            delivery._install_owners(Register("demo", None, [], shown, 0))
+        self.look()
+
+    def owner_add(self, keys):
+        for name in self.committee.ids:
+            file = self.committee.directory(name) / "added.pub.json"
+            file.write_bytes(PublicKeys(keys.name, "owner", keys.identity.public, keys.recipient.public).to_bytes())
+            owner_add(file, file.parent)
+        self.look()
 
     def continues(self, *order):
         """A new log has the old one's changes in this order, or all. Admins approve it, if they are asked."""

@@ -172,6 +172,7 @@ class Completion:
         reviewing = {name for each in outcomes.values() for name, why in each.missing.items() if why == HELD_BACK}
         if reviewing:
             waits.append(f"The admins of {', '.join(sorted(reviewing))} run: keyquorum-custodian review --dir DIR")
+            waits.append("If it shows nothing, `keyquorum-custodian status` says what is missing")
         return ".\n  ".join([*waits, *_asked_admins(status)])
 
     # -- keys ----------------------------------------------------------------------------------------------------------

@@ -1,0 +1,129 @@
+"""Remembers which identity this custodian's admin has given each name last, and until when.
+
+Such an owner gets all keys of its name, and the ledger need not show it. The record keeps those keys from the name's
+other holders. It depends on nothing that the coordinator sends.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_custodian.config import CustodianConfig
+from keyquorum_custodian.trust.bulletins import replace_file
+from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.trust.holders import REQUESTS, RequestIdentities
+from keyquorum_custodian.trust.owners import Owners
+from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
+from keyquorum_runtime.disk.files import read_bytes
+
+__all__ = ["Added", "AddedOwners", "read_added"]
+
+_WHAT: Final = "the record of added owners"
+_MAX_BYTES: Final = 16 << 20
+
+
+class Added(NamedTuple):
+    """This identity could use the epochs with dates up to ``until``. There is no end while its file is there."""
+
+    fingerprint: str
+    until: int = MAX_INTEGER
+
+
+def read_added(data: bytes) -> dict[str, Added]:
+    """Raises :class:`MalformedError`."""
+    fields = Fields(loads(data, _WHAT, max_bytes=_MAX_BYTES, max_depth=2), _WHAT)
+    entries = {name: fields.object(name) for name in fields.names()}
+    return {name: Added(each.hex("fingerprint", 32).hex(), each.integer("until")) for name, each in entries.items()}
+
+
+class AddedOwners:
+    """``latest_date`` returns a time that no existing epoch's date is after. Without ``ledger_decides`` there are no
+    transfers, so a name passes with all its keys and nothing is recorded. Used from one thread."""
+
+    def __init__(
+        self,
+        config: CustodianConfig,
+        owners: Owners,
+        control: Control,
+        latest_date: Callable[[], int],
+        *,
+        ledger_decides: bool,
+    ) -> None:
+        self._file = config.directory / REQUESTS / "added-owners.json"
+        self._folders = config.path(config.owners), self._file.parent
+        self._notes = RequestIdentities(config.directory)
+        self._owners, self._control, self._latest_date = owners, control, latest_date
+        self._ledger_decides = ledger_decides
+        self._record: dict[str, Added] = {}
+        self._stamps: list[Stamp | bool | None] = [None]
+
+    def of(self, name: str) -> Added | None:
+        """Raises ``STORAGE``."""
+        self._update()
+        return self._record.get(name)
+
+    def confirm(self, name: str, fingerprint: str) -> None:
+        """Call this before an added owner gets a key. Its file may have been rewritten in place. Raises ``STORAGE``."""
+        if self._ledger_decides and self.of(name) != Added(fingerprint):
+            self._save({**self._record, name: Added(fingerprint)})
+
+    def look(self) -> list[str]:
+        """Records what the admin has changed. Returns warnings."""
+        try:
+            self._update()
+        except KeyquorumError as error:
+            return [f"{error.message}, so no owner gets keys for files or small secrets"]
+        return []
+
+    def _update(self) -> None:
+        stamps = [_stamp(each) for each in self._folders]
+        if stamps == self._stamps and None not in stamps:
+            return
+        announced = self._notes.announced()
+        if self._ledger_decides:
+            self._record = self._load()
+            self._save(self._next(announced))
+        self._notes.forget_announced(announced)
+        self._stamps = stamps
+
+    def _next(self, announced: dict[str, str]) -> dict[str, Added]:
+        files = {name: identity.fingerprint for name, identity in self._owners.by_hand().items()}
+        record = dict(self._record)
+        for name, fingerprint in (announced | files).items():
+            # A newcomer gets nothing under a name that another owner has inherited, so it must take nothing either.
+            if record.get(name) != Added(fingerprint) and not self._control.is_closed_to(name, fingerprint):
+                record[name] = Added(fingerprint)
+        ended = [name for name, each in record.items() if each.until == MAX_INTEGER and files.get(name) != each[0]]
+        until = self._latest_date() if ended else 0
+        return record | {name: Added(record[name].fingerprint, until) for name in ended}
+
+    def _load(self) -> dict[str, Added]:
+        try:
+            return read_added(read_bytes(self._file, _WHAT, _MAX_BYTES)) if self._file.exists() else {}
+        except (KeyquorumError, OSError):
+            raise UnavailableError(
+                Reason.STORAGE,
+                f"{REQUESTS}/{self._file.name} in this custodian's folder cannot be read",
+                next_step="Its admin repairs it, or deletes it and repeats `owner add` for each owner added by hand.",
+            ) from None
+
+    def _save(self, record: dict[str, Added]) -> None:
+        if record != self._record:
+            replace_file(self._file, json.dumps({name: each._asdict() for name, each in record.items()}).encode())
+            self._record = record
+
+
+def _stamp(folder: Path) -> Stamp | bool | None:
+    """False if the folder is missing, and None if it could change unnoticed."""
+    try:
+        return settled(stamp_of(folder))
+    except FileNotFoundError:
+        return False
+    except OSError:
+        return None
