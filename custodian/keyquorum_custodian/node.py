@@ -374,7 +374,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     reader.changes.held_back.append(awaited_owners.held_back)
     control = Control(owners, reader.changes)
     latest_date = partial(_latest_date, store, clock)
-    added_owners = AddedOwners(config, owners, control, latest_date, ledger_decides=bool(roster.cluster_id))
+    added_owners = AddedOwners(config, owners, control, reader.changes, latest_date)
     added_owners.look()
     gate = Gate(
         config.id,
@@ -382,7 +382,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         owners=owners,
         delegates=Delegates(config.id, reader.changes, control, bulletins, cache(store.recipient)),
         control=control,
-        name_keys=NameKeys(owners, control, reader.changes, requests, added_owners),
+        name_keys=NameKeys(config.id, owners, control, reader.changes, requests, added_owners),
         epochs=epochs,
         canary=canary,
         leases=leases,

@@ -10,6 +10,7 @@ from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
 
 _WORDS = b"acorn " * 16
+_ADDED = b'{"dora": {"fingerprint": "%b", "until": 1, "history": "%b"}}' % (b"ab" * 32, b"cd" * 32)
 _CLUSTER = b"""cluster: demo
 coordinator: %b
 operators: {olga: null}
@@ -31,6 +32,6 @@ JOINING = (
     Target("words", lambda data: parse_words(data.decode("latin-1"), "someone"), lambda: [_WORDS]),
     Target("join-request", JoinRequest.parse, _seeds("request")),
     Target("board-document", Document.peek, _seeds("members", "refusal")),
-    Target("added-owners", read_added, lambda: [b'{"dora": {"fingerprint": "%b", "until": 1}}' % (b"ab" * 32)]),
+    Target("added-owners", read_added, lambda: [_ADDED]),
     Target("cluster-yaml", read_declaration, lambda: [_CLUSTER % _WORDS]),
 )

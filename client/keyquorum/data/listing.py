@@ -155,9 +155,9 @@ class Listing:
         steps = await steps_from(self._changes, empty.identity.fingerprint)
         return bool(steps) and steps[0].owner == empty.owner
 
-    async def grant(self, header: DataSetHeader, grant: Grant) -> tuple[bool, tuple[str, ...]]:
+    async def grant(self, header: DataSetHeader, grant: Grant, unless: str = "") -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids
-        of those that it replaced."""
+        of those that it replaced. Raises ``STATE`` if the grant with the id ``unless`` is listed, or has ended."""
         # Custodians would ignore the grant in a list of another name.
         if (owner := header.description.owner) != self._owner.name:
             message = f"data set {header.description.name} is of {owner}, not of {self._owner.name}"
@@ -165,10 +165,15 @@ class Listing:
         if self._owner.delegate is not None:
             raise only_the_teams_key(owner)
         new, ending = ListedGrant.of(grant), list[str]()
+        marks = [ended(header.description.owner_identity, unless)] if unless else []
 
         def change(value: DataSetValue, reading: Reading) -> DataSetValue:
             if reading.statements.newest(value.topic).digest and value.digest != header.digest:
                 raise means_another(value.name, value.digest, header) if value.digest else no_data_set(value.name)
+            # The coordinator could report a failure, so that a second approval gives the request's runs again.
+            if unless in value.ids or any(reading.statements.newest(each).digest for each in marks):
+                step = f"For other terms, run `keyquorum grant revoke {unless}`, and ask for a new request."
+                raise StateError(Reason.STATE, f"you have approved this request as grant {unless}", next_step=step)
             others = [each for each in self._in_date(value.grants) if each.id != new.id]
             # A hidden attempt may have ended some already.
             ending.extend(each.id for each in others if each.overlaps(new) and each.id not in ending)
@@ -180,7 +185,7 @@ class Listing:
             # In a fork without this change, custodians would take such a grant for one of release 0.2.
             if not grant.listed:
                 report.require(Needs.DECISION, "Repeat the command when the missing custodians are back.")
-            await self._update(report, self._data_set(header), change, f"grant {grant.id}", adds=grant.id)
+            await self._update(report, self._data_set(header), change, f"grant {grant.id}", marks, adds=grant.id)
         return report.decided, tuple(ending)
 
     async def grants_to(self, data: str, to: str) -> list[ListedGrant]:

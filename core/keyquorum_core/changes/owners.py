@@ -95,7 +95,7 @@ def removal_id(data_sha256: str) -> str:
 
 
 def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic:
-    """The mark that means the time of the latest listed grant. It ends earlier grants that were never listed."""
+    """The mark that means when a grant was last listed. It ends earlier grants that were never listed."""
     return Topic("granted", f"{data_sha256}/{to}", owner)
 
 
@@ -197,14 +197,15 @@ class DataSetValue(OwnerValue):
         marks = dict(OwnerValue.effect(self, change, state).marks)
         if not self.digest or (named is not None and named.means != self.digest):
             marks[replaced(self.identity, self.name)] = ""
-        for each in sorted(self.grants, key=lambda each: each.issued_at):
-            mark = granted(self.identity, self.digest, each.to)
+        inherited = self._inherited(state) if self.grants else set()
+        # A grantee chooses the date of its request. An early one would keep its wider grant of release 0.2 alive.
+        for time, to in sorted((max(e.issued_at, change.issued_at), e.to) for e in self.grants if e not in inherited):
+            mark = granted(self.identity, self.digest, to)
             before = state.newest(mark)
-            if before is None or int(before.means) < each.issued_at:
-                marks[mark] = str(each.issued_at)
+            if before is None or int(before.means) < time:
+                marks[mark] = str(time)
         if self.signer is not None:
             # The ledger has no grants, so the gate compares their signers with this mark.
-            inherited = self._inherited(state)
             for each in self.grants:
                 if each not in inherited:
                     marks[listed_by(self.identity, each.id)] = self.signer.fingerprint

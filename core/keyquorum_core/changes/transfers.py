@@ -459,8 +459,7 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
     # A second transfer must not hide that operators ordered an earlier one.
     if all(step.heir_fingerprint != own for step, _ in steps):
         # The coordinator could keep a former owner's transfer until a later owner has passed the name on.
-        is_overtaken = began is not None and any(mark.index > began.index for _, mark in steps)
-        if is_overtaken and not found.by_operators:  # check
+        if first and began and _is_overtaken(found, began.index, first.means, state):  # check
             return None
         marks[transferred(found.owner)] = own
         # The grants and services of the earlier chain go on, so their heir must be able to find them.
@@ -469,3 +468,10 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
     if found.by_operators:
         marks[recovered(found.owner)] = ""
     return marks
+
+
+def _is_overtaken(transfer: Transfer, began: int, first: str, state: State) -> bool:
+    """Whether the chain from ``first`` has a transfer that began later, and ends at another heir."""
+    *givers, last = first, *(step.heir_fingerprint for step, _ in steps_from(first, state.newest))
+    signed = filter(None, (state.newest(transfer_topic(each)) for each in givers))
+    return last != transfer.heir_fingerprint and any(each.index > began for each in signed)

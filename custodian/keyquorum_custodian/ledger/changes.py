@@ -208,6 +208,14 @@ class Changes:
         ((found,),) = self._keystore.select(query, self._log, tag, index)
         return None if found is None else self.at(tag, number(found) + 1)
 
+    def all_of(self, topic: Topic) -> list[InForce]:
+        """All valid changes of a topic in this log, in order."""
+        found, size = list[InForce](), MAX_INTEGER
+        while (each := self.at(topic.tag, size)) is not None:
+            found.append(each)
+            size = each.index
+        return found[::-1]
+
     def meanings(self, topic: Topic, size: int) -> list[str]:
         """All that the topic has meant in the first ``size`` leaves."""
         query = "SELECT means FROM change_topics WHERE log = ? AND tag = ? AND leaf_index < ?"

@@ -105,7 +105,13 @@ class CustodianServer:
         self.metrics = Metrics(node.config.id, node.config.jurisdiction)
         self._beside = WorkThread("ceremonies")
         self._documents = WorkThread("documents")  # revocations do not wait for ceremonies
-        self._collateral = CollateralService(node.collateral, node.changes, self._beside, self.metrics.registry)
+        self._collateral = CollateralService(
+            node.collateral,
+            node.changes,
+            self._beside,
+            self.metrics.registry,
+            lambda: node.reader.require_current(int(node.clock())),
+        )
         self._verdicts = Verdicts(node)
         self._copies = LedgerCopiesService(node, self._verdicts)
         self._custodian = CustodianService(node, self.metrics, self._documents)

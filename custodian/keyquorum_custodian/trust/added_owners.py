@@ -11,10 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_custodian.config import CustodianConfig
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.holders import REQUESTS, RequestIdentities
@@ -29,21 +31,26 @@ _MAX_BYTES: Final = 16 << 20
 
 
 class Added(NamedTuple):
-    """This identity could use the epochs with dates up to ``until``. There is no end while its file is there."""
+    """This identity could use the epochs in the ledger's decided ``history``, and perhaps others with dates up to
+    ``until``. There is no end while its file is there."""
 
     fingerprint: str
     until: int = MAX_INTEGER
+    history: str = NO_HISTORY
 
 
 def read_added(data: bytes) -> dict[str, Added]:
     """Raises :class:`MalformedError`."""
     fields = Fields(loads(data, _WHAT, max_bytes=_MAX_BYTES, max_depth=2), _WHAT)
     entries = {name: fields.object(name) for name in fields.names()}
-    return {name: Added(each.hex("fingerprint", 32).hex(), each.integer("until")) for name, each in entries.items()}
+    return {
+        name: Added(each.hex("fingerprint", 32).hex(), each.integer("until"), each.hex("history", 32).hex())
+        for name, each in entries.items()
+    }
 
 
 class AddedOwners:
-    """``latest_date`` returns a time that no existing epoch's date is after. Without ``ledger_decides`` there are no
+    """``latest_date`` returns a time that no accepted plan's date is after. Without a cluster id there are no
     transfers, so a name passes with all its keys and nothing is recorded. Used from one thread."""
 
     def __init__(
@@ -51,15 +58,14 @@ class AddedOwners:
         config: CustodianConfig,
         owners: Owners,
         control: Control,
+        changes: Changes,
         latest_date: Callable[[], int],
-        *,
-        ledger_decides: bool,
     ) -> None:
         self._file = config.directory / REQUESTS / "added-owners.json"
         self._folders = config.path(config.owners), self._file.parent
         self._notes = RequestIdentities(config.directory)
         self._owners, self._control, self._latest_date = owners, control, latest_date
-        self._ledger_decides = ledger_decides
+        self._changes = changes
         self._record: dict[str, Added] = {}
         self._stamps: list[Stamp | bool | None] = [None]
 
@@ -70,7 +76,7 @@ class AddedOwners:
 
     def confirm(self, name: str, fingerprint: str) -> None:
         """Call this before an added owner gets a key. Its file may have been rewritten in place. Raises ``STORAGE``."""
-        if self._ledger_decides and self.of(name) != Added(fingerprint):
+        if self._changes.cluster_id and self.of(name) != Added(fingerprint):
             self._save({**self._record, name: Added(fingerprint)})
 
     def look(self) -> list[str]:
@@ -86,7 +92,7 @@ class AddedOwners:
         if stamps == self._stamps and None not in stamps:
             return
         announced = self._notes.announced()
-        if self._ledger_decides:
+        if self._changes.cluster_id:
             self._record = self._load()
             self._save(self._next(announced))
         self._notes.forget_announced(announced)
@@ -101,7 +107,8 @@ class AddedOwners:
                 record[name] = Added(fingerprint)
         ended = [name for name, each in record.items() if each.until == MAX_INTEGER and files.get(name) != each[0]]
         until = self._latest_date() if ended else 0
-        return record | {name: Added(record[name].fingerprint, until) for name in ended}
+        history, _ = self._changes.before(self._changes.stated_size)
+        return record | {name: Added(record[name].fingerprint, until, history) for name in ended}
 
     def _load(self) -> dict[str, Added]:
         try:

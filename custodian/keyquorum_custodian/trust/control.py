@@ -34,19 +34,18 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.owners import Owners
 
-__all__ = ["Control", "Epoch", "not_inherited"]
+__all__ = ["Control", "not_inherited"]
 
 _Steps = Sequence[tuple[Step, InForce]]
 
 
-class Epoch(Protocol):
+class _Epoch(Protocol):
     """What an epoch's certificate says."""
 
     key_id: str
     epoch: int
     policy: KeyPolicy
     certificate_digest: str
-    created_at: int
 
 
 class Control:
@@ -132,12 +131,12 @@ class Control:
         # An heir that has lost the name could seal new data in the name of the identity before it.
         if self.is_retired(signer) and not self.has_held(name, signer):  # check
             return False
-        return self._leads_to(owner, signer)
+        return self.leads_to(owner.fingerprint, signer.fingerprint)
 
-    def _leads_to(self, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
-        """Whether ``identity`` is ``earlier``, or one of its heirs."""
-        return identity == earlier or any(
-            step.heir_fingerprint == identity.fingerprint for step, _ in self._steps_from(earlier)
+    def leads_to(self, earlier: str, later: str) -> bool:
+        """Whether the fingerprint ``later`` is ``earlier``, or one of its heirs."""
+        return later == earlier or any(
+            step.heir_fingerprint == later for step, _ in steps_from(earlier, self._changes.newest)
         )
 
     def has_held(self, name: str, identity: PublicIdentity) -> bool:
@@ -153,7 +152,7 @@ class Control:
             return False
         self._require_decided(steps)
         known = self._owners.identity(name)
-        return known != identity and self._leads_to(known, identity)
+        return known != identity and self.leads_to(known.fingerprint, identity.fingerprint)
 
     def require_owner(self, name: str, identity: PublicIdentity, revocations: Revocations) -> None:
         """What this identity made under this name still has an owner: the identity itself, or its heir. Raises
@@ -175,7 +174,7 @@ class Control:
         if any(step.by_operators for step, _ in self._steps_from(signer)):
             revocations.require_standing("owner", signer.fingerprint)
 
-    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: Epoch) -> None:
+    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: _Epoch) -> None:
         """``user`` may use what ``earlier`` has sealed to this epoch. Raises ``UNKNOWN_OWNER``, ``POLICY``."""
         if user == earlier:
             return
@@ -268,7 +267,7 @@ class Control:
                     next_step="It counts when a deciding set has. See who is missing with `keyquorum cluster status`.",
                 )
 
-    def require_recoverable(self, name: str, epoch: Epoch, given: int | None) -> None:
+    def require_recoverable(self, name: str, epoch: _Epoch, given: int | None) -> None:
         """The operators' step in the leaf ``given`` passes this epoch on. Raises ``POLICY``."""
         made = self._changes.index_of(epoch.certificate_digest)
         is_later = made is not None and given is not None and made > given  # the earlier identity has never used it
@@ -287,7 +286,7 @@ def _of_another(name: str, identity: PublicIdentity, present: PublicIdentity) ->
     )
 
 
-def not_inherited(name: str, epoch: Epoch, why: str) -> RefusedError:
+def not_inherited(name: str, epoch: _Epoch, why: str) -> RefusedError:
     allowed = "Operators can transfer it" if epoch.policy.recoverable else "Its policy lets only that owner transfer it"
     return RefusedError(
         Reason.POLICY,

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.joining.request import JoinRequest
@@ -22,7 +22,7 @@ from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
 
-__all__ = ["REQUESTS", "Entry", "RequestIdentities", "history_of", "listings", "possible_entries"]
+__all__ = ["REQUESTS", "Entry", "RequestIdentities", "listings", "possible_entries"]
 
 REQUESTS: Final = "requests"
 """A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""
@@ -140,13 +140,4 @@ def _version_at(leaf: int, log: Changes) -> int:
 
 def listings(name: str, log: Changes) -> list[InForce]:
     """The marks of the lists that have given this name to another request, in order."""
-    return [*history_of(first_named(name), log), *history_of(renamed(name), log)]
-
-
-def history_of(topic: Topic, log: Changes) -> list[InForce]:
-    """All changes of a topic in this log, in order."""
-    found, size = list[InForce](), MAX_INTEGER
-    while (mark := log.at(topic.tag, size)) is not None:
-        found.append(mark)
-        size = mark.index
-    return found[::-1]
+    return [*log.all_of(first_named(name)), *log.all_of(renamed(name))]

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 from typing import Final
 
+from keyquorum_core.ceremony.states import PLAN_SKEW
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.transfers import recovered, steps_from, transfer_topic, transferred
+from keyquorum_core.changes.transfers import recovered, retired, steps_from, transfer_topic, transferred
 from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.added_owners import AddedOwners
-from keyquorum_custodian.trust.control import Control, Epoch, not_inherited
-from keyquorum_custodian.trust.holders import RequestIdentities, history_of, listings, possible_entries
+from keyquorum_custodian.trust.control import Control, not_inherited
+from keyquorum_custodian.trust.holders import RequestIdentities, listings, possible_entries
 from keyquorum_custodian.trust.owners import Owners
 
 __all__ = ["NameKeys"]
@@ -26,12 +28,18 @@ class NameKeys:
     """Identities are fingerprints here. Used from one thread."""
 
     def __init__(
-        self, owners: Owners, control: Control, changes: Changes, requests: RequestIdentities, added: AddedOwners
+        self,
+        me: str,
+        owners: Owners,
+        control: Control,
+        changes: Changes,
+        requests: RequestIdentities,
+        added: AddedOwners,
     ) -> None:
         self._owners, self._control, self._changes = owners, control, changes
-        self._requests, self._added = requests, added
+        self._me, self._requests, self._added = me, requests, added
 
-    def require(self, name: str, epoch: Epoch) -> None:
+    def require(self, name: str, epoch: HeldEpoch) -> None:
         """The identity that controls this name may get this epoch's keys. Raises ``POLICY``, ``STORAGE``, and as
         :meth:`Control.identity`."""
         if epoch.policy.canary:
@@ -41,7 +49,8 @@ class NameKeys:
             self._added.confirm(name, user)  # this custodian's own admin has given it the name
             return
         made = self._changes.index_of(epoch.certificate_digest) or 0
-        holder = self._holder(name, made, epoch.created_at)
+        # This custodian has not seen when a ceremony without it took place, and a plan can be dated ahead.
+        holder = self._holder(name, made, epoch.created_at - (PLAN_SKEW if self._me in epoch.facts.absent else 0))
         if holder is None or holder == user or (epoch.policy.recoverable and self._is_recovered(name, made, user)):
             return
         steps = self._control.steps_between(holder, user)
@@ -55,28 +64,41 @@ class NameKeys:
 
     def _holder(self, name: str, made: int, date: int) -> str | None:
         """The holder of the epoch with this leaf and date. None if nothing is known about the name."""
-        chains = history_of(transferred(name), self._changes)
-        if chain := _last_before(chains, made):
-            last, _ = steps_from(chain.means, lambda topic: self._changes.at(topic.tag, made))[-1]
-            if last.heir != name:
-                return last.heir_fingerprint
-        marks, added = listings(name, self._changes), self._added.of(name)
+        chains, marks = self._changes.all_of(transferred(name)), listings(name, self._changes)
+        heir, added = self._other_heir(name, made, chains), self._added.of(name)
+        in_ledger = heir or self._listed(name, made, marks, chains)
+        if added is None or date > added.until or in_ledger == added.fingerprint:
+            return in_ledger
+        if heir and self._changes.at(retired(added.fingerprint).tag, made):
+            return heir
         mark = _last_before(marks, made)
-        listed: str | None
-        if mark is None and chains and (not marks or self._begin(chains[0].means) < marks[0].index):
-            listed = (chain or chains[0]).means  # a giver that no list has had
-        else:
-            listed = self._identity_at(name, mark or marks[0], marks, chains) if marks else None
-        if added is None or date > added.until or listed == added.fingerprint:
-            return listed
         entries = possible_entries(name, added.fingerprint, self._changes, self._requests)
         replaced = [each.request for each in entries if mark and 0 < each.leaf < mark.index]
-        if not replaced:
-            return added.fingerprint
-        # If these requests were another identity's, the admin's file still counted at custodians that know them.
-        is_certain = any(map(self._requests.is_known, replaced))
-        is_heir = bool(listed and self._control.steps_between(added.fingerprint, listed))
-        return listed if is_certain else added.fingerprint if is_heir else _NO_ONE
+        if any(map(self._requests.is_known, replaced)):
+            return in_ledger
+        # An unknown request may have ended the admin's file only here. A late certificate may have been late only here.
+        is_in_doubt = replaced or (added.until < MAX_INTEGER and made and self._changes.knows(added.history, made))
+        if is_in_doubt and in_ledger is not None and not self._control.leads_to(added.fingerprint, in_ledger):
+            return _NO_ONE
+        return added.fingerprint
+
+    def _other_heir(self, name: str, leaf: int, chains: list[InForce]) -> str | None:
+        """The owner with another name that controlled this one at the leaf."""
+        if (chain := _last_before(chains, leaf)) is None:
+            return None
+        last, _ = steps_from(chain.means, lambda topic: self._changes.at(topic.tag, leaf))[-1]
+        return last.heir_fingerprint if last.heir != name else None
+
+    def _listed(self, name: str, leaf: int, marks: list[InForce], chains: list[InForce]) -> str | None:
+        """The identity that had the name as its own at the leaf, or else the first one."""
+        mark = _last_before(marks, leaf)
+        if mark is None and chains:
+            first = chains[0]
+            # Operators can name any giver, so their step shows nothing about the time before it.
+            is_ordered = steps_from(first.means, self._changes.newest)[0][0].by_operators
+            if not marks or (first.index if is_ordered else self._begin(first.means)) < marks[0].index:
+                return (_last_before(chains, leaf) or first).means
+        return self._identity_at(name, mark or marks[0], marks, chains) if marks else None
 
     def _identity_at(self, name: str, mark: InForce, marks: list[InForce], chains: list[InForce]) -> str:
         """The identity in a mark's request. A board forgets the requests of former members, so it can be unknown."""
@@ -115,7 +137,7 @@ class NameKeys:
         """Whether the operators have transferred the name after this leaf, in a chain that leads to ``user``."""
         return any(
             step.by_operators and step.owner == name and mark.index > made
-            for chain in history_of(transferred(name), self._changes)
+            for chain in self._changes.all_of(transferred(name))
             for step, mark in self._control.steps_between(chain.means, user)
         )
 

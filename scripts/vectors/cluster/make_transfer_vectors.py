@@ -116,6 +116,26 @@ def _one_name() -> list[_Row]:
     ]
 
 
+def _in_turn() -> list[_Row]:
+    """Two transfers of one name wait together, and the earlier one ends first."""
+    starts: list[_Row] = []
+    ends: list[_Row] = []
+    chain = ""
+    for which in ("first", "second"):
+        giver, heir = (identity(f"{which} {each}").public.fingerprint for each in ("giver", "heir"))
+        rows = _almost(f"the {which} of two transfers", f"{which} giver", "ward", f"{which} heir", "ward")
+        over = {
+            _mark(rows[0][1]): "over",
+            transfers.retired(giver): f"ward ward {heir} owner",
+            transfers.heirs_name(heir): "ward",
+            transfers.transferred("ward"): giver,
+        } | ({transfers.displaced(giver): chain} if chain else {})
+        starts += rows
+        ends.append(_counts(f"the {which} of two transfers: over", rows[0][1], FIRST.custodians[1].id, over))
+        chain = f"{giver} {heir}"
+    return [*starts, *ends]
+
+
 def _kept_back() -> list[_Row]:
     """The end of a former owner's transfer comes after a later owner has passed the name on."""
     giver, heir = (identity(each).public.fingerprint for each in ("later owner", "later heir"))
@@ -174,7 +194,7 @@ def _replaced_operators(listed: bytes) -> list[_Row]:
 
 
 def _heirs_lists(data: owners.DataSetValue) -> list[_Row]:
-    grant = owners.ListedGrant("ab" * 16, "carol", NOW, NOW + 60, "", ())
+    grant = owners.ListedGrant("ab" * 16, "carol", NOW - 60, NOW + 60, "", ())
     first = owned(data, "bob", last_moment=NOW)
     added = owned(replace(data, grants=(grant,)), "bob", replaces=name_of(first).digest)
     same = owned(replace(data, grants=(grant,)), "bob", replaces=name_of(added).digest)
@@ -268,6 +288,7 @@ def ledger() -> list[_Row]:
         ),
         *_one_name(),
         *_kept_back(),
+        *_in_turn(),
         *_replaced_operators(revocations([], [alice], revoke)),
     ]
 

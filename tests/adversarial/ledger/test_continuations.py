@@ -424,10 +424,10 @@ def test_the_highest_collateral_signer_counts_whether_it_is_kept_or_in_the_new_l
     vouch(committee)
     node, required = committee.nodes["ch-1"], []
 
-    async def work(_take, _envelope, appointment, _rosters):
+    async def work(_take, _envelope, appointment, *_):
         required.append(appointment.means)
 
-    service = CollateralService(node.collateral, node.changes, work, CollectorRegistry())
+    service = CollateralService(node.collateral, node.changes, work, CollectorRegistry(), lambda: None)
     asyncio.run(service.Keep(CollateralBundle(envelope=b"a bundle"), None))
     assert required == ["3"]
 

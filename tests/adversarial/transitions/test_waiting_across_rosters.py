@@ -150,7 +150,7 @@ def test_documents_need_the_operators_of_the_decided_roster(cluster, how, admin)
 @lost_power
 def test_an_operator_who_has_lost_the_power_appoints_no_collateral_signer(committee, how):
     node, signer, operators = committee.nodes["ch-1"], Identity.generate(), [committee.operator.identity]
-    service = CollateralService(node.collateral, node.changes, on_the_spot, CollectorRegistry())
+    service = CollateralService(node.collateral, node.changes, on_the_spot, CollectorRegistry(), lambda: None)
 
     def bring(version):
         now = int(committee.clock())

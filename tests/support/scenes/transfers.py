@@ -45,8 +45,8 @@ class Scene(DataScene):
 
     _missed = None
 
-    def __init__(self, folder):
-        super().__init__(folder, THREE, 2)
+    def __init__(self, folder, custodians=THREE, threshold=2):
+        super().__init__(folder, custodians, threshold)
         committee = self.committee
         self.old_grant = self.grant(not_after=gate.START + 9999)
         self.bob = self.admit("bob")
@@ -187,13 +187,13 @@ class Scene(DataScene):
         entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "has left", "at": gate.START}
         return self.order("revocations", {"revoked": [entry], "lifted": []})
 
-    def asks(self, keys, header=None, key_id="key-1"):
+    def asks(self, keys, header=None, key_id="key-1", epoch=1):
         """What ch-1 says to a request for a data set's key, or without a header for a key that depends on the name."""
         signed = make_request(
             keys,
             keys.recipient,
             key_id=header.key_id if header else key_id,
-            epoch=1,
+            epoch=epoch,
             purpose="data",
             name=header.digest if header else "files",
             classification="personal",

@@ -81,12 +81,13 @@ function dataSet(change, state) {
   const kept = { owner: body.owner, grants: body.grants, keyId: body.key_id };
   const ended = dropped(before?.kept.grants, body.grants, owner);
   const marks = [mark("data-set", body.name, owner, body.digest, kept), ...ended];
-  for (const { to, issued_at: time } of body.grants.toSorted((a, b) => a.issued_at - b.issued_at)) {
+  const inherited = before?.kept.owner === body.owner && before.means === body.digest ? before.kept.grants : [];
+  for (const { to, issued_at } of added(inherited, body.grants).toSorted((a, b) => a.issued_at - b.issued_at)) {
+    const time = Math.max(issued_at, change.issued_at);
     const name = `${body.digest}/${to}`;
     if (time > timeIn(state, "granted", name, owner)) marks.push(mark("granted", name, owner, time));
   }
   if (body.signer) {
-    const inherited = before?.kept.owner === body.owner && before.means === body.digest ? before.kept.grants : [];
     for (const each of added(inherited, body.grants)) marks.push(mark("listed-by", each.id, owner, signer.fingerprint));
   }
   if (body.digest === "" || (before && before.means !== body.digest)) marks.push(mark("replaced", body.name, owner));

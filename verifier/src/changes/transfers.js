@@ -66,8 +66,8 @@ export function endOfTransfer(state, digest) {
   const line = state.line(first);
   if (!line.includes(step.fingerprint)) {
     // The coordinator could keep a former owner's transfer until a later owner has passed the name on.
-    const overtaken = first && line.some((each) => state.get("retired", each)?.position > position);
-    if (overtaken && !step.by_operators) return [mark("waiting", digest, null, "cancelled")];
+    const overtaken = first && line.slice(0, -1).some((each) => state.get("transfer", each)?.position > position);
+    if (overtaken && line.at(-1) !== step.heir_fingerprint) return [mark("waiting", digest, null, "cancelled")];
     marks.push(mark("transferred", step.owner, null, step.fingerprint));
     if (first) marks.push(mark("displaced", step.fingerprint, null, `${first} ${line.at(-1)}`));
   }

@@ -128,8 +128,8 @@ class GrantMethods:
         )
         return True
 
-    async def add_grant(self, header: DataSetHeader, grant: Grant) -> GrantRecord:
-        """Sign a grant, list it in the ledger, and give it to the coordinator."""
+    async def add_grant(self, header: DataSetHeader, grant: Grant, unless: Grant | None = None) -> GrantRecord:
+        """Sign a grant, list it in the ledger, and give it to the coordinator. It fails if ``unless`` was listed."""
         owner, connection, listing = (
             await self._session.unlocked("owner"),
             self._session.connection("owner"),
@@ -137,9 +137,13 @@ class GrantMethods:
         )
         if header.description.owner_identity != owner.identity.public:
             grant = replace(grant, signer=owner.identity.public)
+        rival = replace(unless, signer=grant.signer).id if unless else ""
         outdated = () if listing is None else await self._outdated_by(grant)
         # The coordinator gets the grant only after the ledger has listed it, so a failure here leaves nothing usable.
-        decided, replaced = (True, ()) if listing is None else await listing.grant(header, grant)
+        decided, replaced = (True, ()) if listing is None else await listing.grant(header, grant, rival)
+        if listing is not None and outdated:  # a grant in the format of release 0.2 can be in the list too
+            staying = {each.id for each in await listing.grants_to(header.description.name, grant.to)}
+            outdated = tuple(each for each in outdated if each not in staying)
         replaced = tuple(dict.fromkeys((*replaced, *outdated)))
         for each in replaced:
             ends = (
@@ -159,7 +163,8 @@ class GrantMethods:
         coordinator leaves them out here."""
         unlisted = [each.grant for each in await self.grants() if each.state == "active" and not each.grant.listed]
         similar = [each for each in unlisted if (each.data_sha256, each.to) == (grant.data_sha256, grant.to)]
-        return tuple(each.id for each in similar if each.issued_at <= grant.issued_at and each.id != grant.id)
+        latest = max(grant.issued_at, int(self._session.clock()))
+        return tuple(each.id for each in similar if each.issued_at <= latest and each.id != grant.id)
 
     async def fingerprint_of(self, name: str, given: str | os.PathLike[str] | None = None) -> str:
         """The fingerprint of an owner: the one that the caller gave, or the one that a quorum of custodians signs."""

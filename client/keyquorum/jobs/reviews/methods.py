@@ -9,6 +9,7 @@ import os
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, cast
@@ -215,8 +216,10 @@ class ReviewMethods:
                 review_outputs=me.recipient.public if terms.review_outputs or review_outputs else b"",
                 listed=bool(self._session.profile.roster.cluster_id),
             )
+            other = replace(granted, review_outputs=b"" if granted.review_outputs else me.recipient.public)
+            header = await find_data(self._session, review.data_sha256)
             # An heir's grant also names its signer, so it has another id.
-            answer = (await self._grants.add_grant(await find_data(self._session, review.data_sha256), granted)).id
+            answer = (await self._grants.add_grant(header, granted, other)).id
             await self._decide(item_id, request.digest, request.sender, request.sender_hpke, True, answer.encode())
         elif review.lock is not None:
             share = review.lock.shares(me.identity.public, me.recipient)[review.sender]
@@ -398,7 +401,9 @@ class ReviewMethods:
                 if each.grant.nonce == request.id:
                     warnings.append(f"Grant {each.id} ({each.state}) was made for this request.")
                 elif (each.grant.data_sha256, each.grant.entrypoint_sha256) == (header.digest, code):
-                    warnings.append(f"Grant {each.id} ({each.state}) names the same code. Their runs add up.")
+                    warnings.append(
+                        f"Grant {each.id} ({each.state}) names the same code. The new one counts its runs from 0."
+                    )
             about = header.description
             facts[:0] = [
                 ("from", f"{request.sender} ({request.sender_identity.fingerprint})"),

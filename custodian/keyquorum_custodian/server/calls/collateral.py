@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Any
 
 from prometheus_client import CollectorRegistry, Gauge
 
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import SIGNER
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.offload import Work
-from keyquorum_custodian.trust.collateral import KeptCollateral
+from keyquorum_custodian.trust.collateral import KeptCollateral, is_replaced
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperServicer
 from keyquorum_runtime.system.logs import logger
@@ -22,17 +24,33 @@ __all__ = ["CollateralService"]
 class CollateralService(CollateralKeeperServicer):
     """``work`` verifies one bundle at a time, in another thread."""
 
-    def __init__(self, kept: KeptCollateral, changes: Changes, work: Work, registry: CollectorRegistry) -> None:
+    def __init__(
+        self,
+        kept: KeptCollateral,
+        changes: Changes,
+        work: Work,
+        registry: CollectorRegistry,
+        require_current: Callable[[], None],
+    ) -> None:
+        self._require_current = require_current
         self._kept, self._changes, self._work = kept, changes, work
         text = "When the first file of this custodian's collateral expires, unix seconds."
         gauge = Gauge("keyquorum_custodian_collateral_expires", text, registry=registry)
         gauge.set_function(lambda: next((each.expires_at for each in kept.spans()), math.inf))
 
     async def Keep(self, request: pb.CollateralBundle, context: Any) -> pb.KeptCollateral:
-        kept = self._kept
+        kept, topic = self._kept, Topic(SIGNER.name)
+        appointments = self._changes.restricting(topic)
+        replaced = {each.digest for each in self._changes.all_of(topic)[:-1]}
+        replaced |= {peek_bulletin(each.content).replaces for each in appointments}
+        standing = (each for each in appointments if each.digest not in replaced)
+        latest = max(standing, key=lambda each: int(each.means), default=None)
         if request.envelope:
-            appointments = self._changes.restricting(Topic(SIGNER.name))
-            latest = max(appointments, key=lambda each: int(each.means), default=None)
-            await self._work(kept.take, request.envelope, latest, self._changes.later_rosters())
+            # The coordinator could cut this custodian off from a new appointment.
+            self._require_current()
+            await self._work(kept.take, request.envelope, latest, self._changes.later_rosters(), replaced)
             logger().info("collateral accepted", digest=kept.digest.hex())
-        return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=kept.warnings())
+        warnings = kept.warnings()
+        if kept.bundle and latest and is_replaced(kept.bundle, latest, replaced):
+            warnings.insert(0, "the stored collateral is from a replaced signer. Run `keyquorum collateral refresh`.")
+        return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=warnings)

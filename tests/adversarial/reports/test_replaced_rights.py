@@ -1,0 +1,114 @@
+"""A later grant or appointment ends exactly the earlier ones that it should."""
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+from unittest.mock import AsyncMock
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+from keyquorum.jobs.reviews import methods
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from keyquorum_custodian.offload import on_the_spot
+from keyquorum_custodian.server.calls.collateral import CollateralService
+from keyquorum_protos.v1 import collateral_pb2 as pb
+from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
+from tests.adversarial.ledger.test_owners_changes import scene
+from tests.e2e.data.test_clean_room import COPY, START, room, running
+from tests.support.ceremonies import refused
+from tests.support.scenes import gate
+from tests.support.scenes.changes import enter, show
+from tests.support.vendors.vendor_services import appoint
+
+__all__ = ["room", "running", "scene"]
+
+
+def pushed(room, name):
+    file = room.folder / f"{name}.kqs"
+    room.ward.encrypt(room.running.key, room.folder / "ward", file, classification="research", name=name)
+    room.ward.data_push(file)
+    return f'"ward/{name}" = "/data/a"'
+
+
+def copied(room, folder):
+    job = room.lab.submit(folder, key=room.running.key).id
+    room.lab.wait(job, timeout=40)
+    with room.lab.result(job) as result:
+        return result.files["copy"]
+
+
+@pytest.mark.parametrize("differs", ["region", "code"])
+def test_a_grant_that_goes_on_is_not_reported_as_replaced(room, caplog, differs):
+    data, ward = pushed(room, differs), room.ward
+    leaky, fixed = room.job(COPY, data), room.job(START, data)
+    first, second = {"regions": room.running.region}, {"regions": "JP"}
+    if differs == "code":
+        first, second = ({"entrypoint_sha256": ward.grant_digest(x, legacy=True)} for x in (leaky, fixed))
+        second["legacy"] = True
+    ward.grant_create(differs, to="alice", until="1d", legacy=True, **first)
+    new = ward.grant_create(differs, to="alice", until="1d", **second)
+    assert (new.state, new.replaces) == ("active", ())
+    assert "replaces grant" not in caplog.text
+    assert copied(room, leaky) == b"Patient of ward"
+
+
+@pytest.mark.parametrize("back", [0, 1])
+def test_an_early_date_keeps_no_grant_of_release_2_alive(scene, back):
+    narrow = scene.new_grant(issued_at=gate.START - back, outputs={"n": 1})
+    assert asyncio.run(Coordinator(scene.committee).listing(scene.hospital).grant(scene.header, Grant.peek(narrow)))[0]
+    scene.refuses_grant(scene.old, "REVOKED")
+
+
+def test_one_request_gives_one_grant(room, monkeypatch):
+    folder = room.job(COPY, pushed(room, "twice"))
+    asked = room.lab.grant_request("ward/twice", folder, runs=1).id
+    with monkeypatch.context() as lying:
+        lying.setattr(methods.ReviewMethods, "_decide", AsyncMock(side_effect=UnavailableError(Reason.UNAVAILABLE, "")))
+        refused(Reason.UNAVAILABLE, room.approve, room.ward, asked)
+    assert copied(room, folder)
+    with room.ward.grant_review(asked) as review:
+        again = partial(room.ward.grant_approve, asked, review.digest, review_outputs=True)
+    refused(Reason.STATE, again)
+    room.ward.grant_revoke(next(each.id for each in room.ward.grants() if each.grant.nonce == asked))
+    refused(Reason.STATE, again)
+
+
+@pytest.mark.parametrize("how", ["higher version", "lower version", "cut off"])
+def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
+    committee, thief, good = scene.committee, Identity.generate(), Identity.generate()
+    operators, node = [each.identity for each in committee.operators], scene.node
+
+    def appointed(key, version, replaces=""):
+        made = peek_bulletin(appoint(key, operators, gate.START, version=version))
+        return sign_bulletin(replace(made, cluster_id=committee.roster.cluster_id, replaces=replaces), operators)
+
+    def keep(key=None, appointment=b""):
+        bundle = sign_bundle(CUSTODIANS, {}, appointment, key, version=1, now=int(committee.clock())) if key else b""
+        service = CollateralService(
+            node.collateral,
+            node.changes,
+            on_the_spot,
+            CollectorRegistry(),
+            lambda: node.reader.require_current(int(committee.clock())),
+        )
+        return asyncio.run(service.Keep(pb.CollateralBundle(envelope=bundle), None)).warnings
+
+    enter(committee, old := appointed(thief, 5))
+    new = appointed(good, 4 if how == "lower version" else 6, name_of(old).digest)
+    assert not keep(thief, old)
+    names = [each for each in committee.ids if how != "cut off" or each != "ch-1"]
+    enter(committee, new, names=names, cosigners=names)
+    if how == "cut off":
+        committee.clock.now += 2 * 86400
+        refused(Reason.LEDGER_UNWITNESSED, keep, thief, old)
+        show(committee)
+    refused(Reason.ROLLBACK, keep, thief, old)
+    assert "replaced signer" in keep()[0]
+    assert not keep(good, new)
+    refused(Reason.ROLLBACK, keep, thief, old)
