@@ -35,8 +35,10 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.times import moment
 
-__all__ = ["GRANT_TYPE", "GRANT_TYPE_V2", "Grant", "code_digest", "no_grant", "require_usable"]
+__all__ = ["GRANT_TYPE", "GRANT_TYPE_V2", "REQUEST_SKEW", "Grant", "code_digest", "no_grant", "require_usable"]
 
+REQUEST_SKEW: Final = 120
+"""A grant has the date of its request, which can be this many seconds ahead."""
 GRANT_TYPE: Final = "application/vnd.keyquorum.grant.v1+json"
 GRANT_TYPE_V2: Final = "application/vnd.keyquorum.grant.v2+json"
 _MAX_ENVELOPE: Final = 96 << 10

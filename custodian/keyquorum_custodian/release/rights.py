@@ -27,7 +27,7 @@ from keyquorum_core.changes.owners import (
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
@@ -85,7 +85,7 @@ class Rights:
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
         # The coordinator could choose a wider grant of release 0.2 instead of the newest one.
         later = self._changes.restricting(granted(about.owner_identity, header.digest, grant.to))
-        if any(grant.issued_at <= int(each.means) for each in later):
+        if any(grant.issued_at <= int(each.means) + REQUEST_SKEW for each in later):
             raise _revoked(what, about.owner, "was replaced by a later grant")
         self._require_covered(about.owner, what, grant.issued_at)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from keyquorum_core.attestation.formats.collateral_files import Span
@@ -17,7 +17,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["KeptCollateral", "is_replaced"]
+__all__ = ["KeptCollateral"]
 
 
 class KeptCollateral:
@@ -37,31 +37,24 @@ class KeptCollateral:
             except KeyquorumError as error:
                 self._problem = f"the stored collateral is not used, so hosts can hide recent revocations: {error}"
 
-    def take(
-        self,
-        envelope: bytes,
-        in_ledger: InForce | None = None,
-        later: Iterable[Roster] = (),
-        replaced: Collection[str] = (),
-    ) -> None:
+    def take(self, envelope: bytes, in_ledger: InForce | None = None, later: Iterable[Roster] = ()) -> None:
         """Verifies and stores a newer bundle, or raises the reason. ``in_ledger`` is the ledger's newest appointment.
-        ``later`` are its rosters that are not installed, and ``replaced`` the digests of its earlier appointments.
-        It may run in another thread, one call at a time."""
+        ``later`` are its rosters that are not installed. It may run in another thread, one call at a time."""
         kept = self.bundle
         bundle = open_bundle(envelope, self._by, int(self._clock()), appointed_before=kept.appointment if kept else "")
         for roster in later:
             # Removed operators could appoint a signer that leaves out the vendors' revocations.
             open_bundle(envelope, Signers.of(roster), int(self._clock()))
         # The coordinator could withhold the new signer's bundles, and bring those of the thief of the old key.
-        if in_ledger is not None and is_replaced(bundle, in_ledger, replaced):
+        if in_ledger is not None and bundle.appointment != in_ledger.digest:
             raise RefusedError(
                 Reason.ROLLBACK,
                 "the operators have appointed another collateral signer since",
-                expected=f"the ledger's appointment of version {in_ledger.means}, or a later one",
+                expected=f"the ledger's appointment of version {in_ledger.means}",
                 actual=f"another one of version {bundle.rank[0]}",
             )
         # A replaced signer must not keep the ledger's signer out with a high version.
-        if kept is not None and in_ledger is not None and is_replaced(kept, in_ledger, replaced):
+        if kept is not None and in_ledger is not None and kept.appointment != in_ledger.digest:
             kept = None
         bundle.check_replaces(CUSTODIANS, kept.rank if kept else (0, 0))
         replace_file(self._path, envelope)
@@ -81,9 +74,3 @@ class KeptCollateral:
         first = {each.kind: each for each in reversed(self.spans()) if each.due(now)}
         effect = "From then on, workers that need it get no keys. Check `keyquorum collateral refresh`."
         return [self._problem] if self._problem else [f"{each.says(now)}. {effect}" for each in first.values()]
-
-
-def is_replaced(bundle: CollateralBundle, in_ledger: InForce, replaced: Collection[str]) -> bool:
-    if bundle.appointment in replaced:  # the ledger also takes a successor with a lower version
-        return True
-    return bundle.rank[0] <= int(in_ledger.means) and bundle.appointment != in_ledger.digest

@@ -286,10 +286,10 @@ def _of_another(name: str, identity: PublicIdentity, present: PublicIdentity) ->
     )
 
 
-def not_inherited(name: str, epoch: _Epoch, why: str) -> RefusedError:
+def not_inherited(name: str, epoch: _Epoch, why: str, advice: str = "") -> RefusedError:
     allowed = "Operators can transfer it" if epoch.policy.recoverable else "Its policy lets only that owner transfer it"
     return RefusedError(
         Reason.POLICY,
         f"{why}, and what {name} had under key {epoch.key_id} epoch {epoch.epoch} was not passed on",
-        next_step=f"{allowed}. For new data, ask an operator to run `keyquorum key rotate {epoch.key_id}`.",
+        next_step=f"{allowed}. For new data, ask an operator to run `keyquorum key rotate {epoch.key_id}`.{advice}",
     )

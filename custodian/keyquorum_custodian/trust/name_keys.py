@@ -56,7 +56,9 @@ class NameKeys:
         steps = self._control.steps_between(holder, user)
         # Operators could read any owner's files by giving its name to another identity, also to an earlier one.
         if not steps:
-            raise not_inherited(name, epoch, f"another identity {'had' if holder else 'may have had'} the name {name}")
+            why = f"another identity {'had' if holder else 'may have had'} the name {name}"
+            advice = " If it was this owner's, the custodian's admin runs `keyquorum-custodian owner add`."
+            raise not_inherited(name, epoch, why, advice)
         # A new log could have an owner's step in place of the operators' one.
         lost = self._changes.kept(recovered(name).tag, self._changes.decided_size)
         for mark in (*lost, *(mark for step, mark in steps if step.by_operators)):
@@ -92,12 +94,9 @@ class NameKeys:
     def _listed(self, name: str, leaf: int, marks: list[InForce], chains: list[InForce]) -> str | None:
         """The identity that had the name as its own at the leaf, or else the first one."""
         mark = _last_before(marks, leaf)
-        if mark is None and chains:
-            first = chains[0]
-            # Operators can name any giver, so their step shows nothing about the time before it.
-            is_ordered = steps_from(first.means, self._changes.newest)[0][0].by_operators
-            if not marks or (first.index if is_ordered else self._begin(first.means)) < marks[0].index:
-                return (_last_before(chains, leaf) or first).means
+        # The step's leaf counts, so that a late one takes no epoch from the first listed owner.
+        if mark is None and chains and (not marks or chains[0].index < marks[0].index):
+            return (_last_before(chains, leaf) or chains[0]).means
         return self._identity_at(name, mark or marks[0], marks, chains) if marks else None
 
     def _identity_at(self, name: str, mark: InForce, marks: list[InForce], chains: list[InForce]) -> str:

@@ -604,3 +604,17 @@ def test_only_all_remaining_custodians_decide_a_continuation(tmp_path):
     vouch(committee)
     assert serving(committee) == knowing_decided(committee, committee.roster_envelope) == set(committee.ids)
     committee.close()
+
+
+def test_a_lost_appointment_with_a_lower_version_still_replaces_its_predecessor(committee):
+    operators, digest = [committee.operator.identity], ""
+    withhold_decisions(committee)
+    for version in (5, 4):
+        made = peek_bulletin(appoint(Identity.generate(), operators, committee.clock.now, version=version))
+        made = replace(made, cluster="demo", cluster_id=committee.roster.cluster_id, replaces=digest)
+        committee.ledger.enter(sign_bulletin(made, operators))
+        digest = made.digest
+    vouch(committee)
+    leave_out_last_change(committee)
+    node = committee.nodes["ch-1"]
+    assert CollateralService(node.collateral, node.changes, None, CollectorRegistry(), None)._appointment().means == "4"

@@ -94,3 +94,16 @@ def test_a_kept_transfer_does_not_undo_a_later_one(scene, by_operators, kept_com
     words = [each for each in scene.offers() if each not in kept]
     enter(scene.committee, *(kept + words if kept_comes_first else words + kept))
     assert everywhere(scene, scene.bob) == {"ok"}
+
+
+def test_a_kept_transfer_takes_no_epoch_from_the_first_listed_owner(scene):
+    scene.announce(by_hand(scene), heir := fresh(scene), name="dora")
+    scene.passes(PERIOD)
+    kept = scene.offers()
+    scene.remove("dora")
+    scene.generate("key-3")
+    scene.joins(dora := fresh(scene))
+    enter(scene.committee, *kept)
+    assert everywhere(scene, dora) == {"ok"}
+    scene.joins(heir)
+    assert everywhere(scene, heir) == {Reason.POLICY}

@@ -112,3 +112,10 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
     assert "replaced signer" in keep()[0]
     assert not keep(good, new)
     refused(Reason.ROLLBACK, keep, thief, old)
+
+
+def test_a_date_ahead_keeps_no_grant_of_release_2_alive(scene):
+    wide = replace(Grant.peek(scene.old), issued_at=int(scene.committee.clock()) + 120).sign(scene.hospital.identity)
+    scene.serves(wide)
+    asyncio.run(Coordinator(scene.committee).listing(scene.hospital).grant(scene.header, Grant.peek(scene.new_grant())))
+    scene.refuses_grant(wide, "REVOKED")

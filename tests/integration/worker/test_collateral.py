@@ -406,8 +406,9 @@ def test_a_custodian_takes_no_older_or_foreign_bundle_also_after_a_restart(scene
     (scene.path / "kept.json").unlink()
     appointment = appoint(SIGNER, [OPERATOR], scene.now, version=2)
     second = scene.signed(CUSTODIANS, {}, 2, SIGNER, appointment)
-    with pytest.raises(KeyquorumError, match="appointed another collateral signer"):
-        started().take(second, SimpleNamespace(means="3", digest="3" * 64))
+    for version in "13":
+        with pytest.raises(KeyquorumError, match="appointed another collateral signer"):
+            started().take(second, SimpleNamespace(means=version, digest="3" * 64))
     started().take(second, SimpleNamespace(means="2", digest=peek_bulletin(appointment).digest))
 
 

@@ -199,6 +199,7 @@ async def cluster_status(
     if profile.roster.cluster_id:
         reading, outlooks = await ask(Changes(connection, profile), profile, last.lists, patient=patient)
         stated = await asyncio.to_thread(Stated, profile.quorum, reading.statements, reading.attachments, last.lists)
+    certificates.follow(profile.roster.digest)
     last = certificates.last = await last.updated(message, connection, profile, certificates, stated, patient=patient)
     custodians, keys = last.custodians, last.keys
     reachable = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])

@@ -50,6 +50,8 @@ class KeysStatus:
     lists: Mapping[str, Listed] = field(default_factory=dict)
     """The custodians' signed lists of epochs, by digest. They are not sent again."""
     list_of: Mapping[str, str] = field(default_factory=dict)
+    basis: tuple[str, frozenset[str]] = ("", frozenset())
+    """The roster's digest, and the custodians whose lists counted."""
 
     async def updated(
         self,
@@ -70,6 +72,7 @@ class KeysStatus:
         health = custodian_health if stated is None else stated.health
         custodians = tuple(health(each, said.get(each.id), message.now) for each in profile.roster.custodians)
         lists, list_of = ({}, {}) if stated is None else (stated.lists, stated.list_of)
+        basis = profile.roster.digest, frozenset[str]() if stated is None else stated.current
         epochs = tuple(message.epochs[:MAX_EPOCHS])
         if self.digest and self.digest == message.keys_digest:
             epochs, holds = self.epochs, {each.custodian: each.holds for each in self.custodians}
@@ -77,7 +80,8 @@ class KeysStatus:
                 each if each.verified else replace(each, holds=holds.get(each.custodian, {})) for each in custodians
             )
             same = [each.why for each in custodians] == [each.why for each in self.custodians]
-            if self.settled and same and list_of == self.list_of:
+            # The coordinator's own reason could hide that a custodian's list no longer counts.
+            if self.settled and same and (list_of, basis) == (self.list_of, self.basis):
                 return replace(self, custodians=custodians)
         claimed = {(each.key_id, each.epoch): each for each in epochs if KEY_ID.fullmatch(each.key_id)}
         serves = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
@@ -132,7 +136,7 @@ class KeysStatus:
             findings.append(Finding(False, f"{key_id} epoch {epoch}", text))
         settled = not hidden and not any(key.problem or _TOO_NEW in key.lacking.values() for key in keys)
         digest = message.keys_digest[:64]
-        return KeysStatus(digest, epochs, custodians, tuple(keys), tuple(findings), settled, lists, list_of)
+        return KeysStatus(digest, epochs, custodians, tuple(keys), tuple(findings), settled, lists, list_of, basis)
 
 
 def _accounted_for(keys: Sequence[KeyHealth]) -> set[tuple[str, int]]:

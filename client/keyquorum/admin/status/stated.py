@@ -15,6 +15,11 @@ __all__ = ["Stated"]
 class Stated(HeldEpochs):
     """The custodians' answers to a question about their status."""
 
+    @property
+    def current(self) -> frozenset[str]:
+        """The custodians whose views of the ledger are in date."""
+        return frozenset(self._current)
+
     def health(self, entry: RosterCustodian, said: pb.CustodianStatus | None, now: int) -> CustodianHealth:
         """A custodian serves only if it says so itself. The coordinator's word counts only against that."""
         if entry.id not in self._described:

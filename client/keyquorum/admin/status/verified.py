@@ -39,6 +39,12 @@ class VerifiedEpochs(dict[str, KeyRecord]):
         self._load()
         self._saved = len(self)
 
+    def follow(self, roster_digest: str) -> None:
+        """Forget what was verified under another roster. Its quorum could have invented a certificate."""
+        if roster_digest != self._roster:
+            self.clear()
+            self._roster, self._saved = roster_digest, 0
+
     def _load(self) -> None:
         try:
             found = json.loads(self._file.read_bytes())

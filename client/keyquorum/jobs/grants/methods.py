@@ -22,7 +22,7 @@ from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.grants.named_data import GrantRecord, find_data, resolve
 from keyquorum.legacy.receipts import revoke_grant
 from keyquorum_core.datasets.code import code_digest, is_complete
-from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -163,7 +163,7 @@ class GrantMethods:
         coordinator leaves them out here."""
         unlisted = [each.grant for each in await self.grants() if each.state == "active" and not each.grant.listed]
         similar = [each for each in unlisted if (each.data_sha256, each.to) == (grant.data_sha256, grant.to)]
-        latest = max(grant.issued_at, int(self._session.clock()))
+        latest = max(grant.issued_at, int(self._session.clock())) + REQUEST_SKEW
         return tuple(each.id for each in similar if each.issued_at <= latest and each.id != grant.id)
 
     async def fingerprint_of(self, name: str, given: str | os.PathLike[str] | None = None) -> str:

@@ -35,7 +35,7 @@ from keyquorum.jobs.reviews.items import Review, ReviewItem, describe_request, v
 from keyquorum.jobs.submit import prepare
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import JobCode
-from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
 from keyquorum_core.datasets.request import GRANTED, PART_BYTES, REQUEST_SECONDS, GrantRequest, Mailbox, Terms
 from keyquorum_core.datasets.review import Decision, Lock, is_held
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, SHA256_HEX, check
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
 
 __all__ = ["ReviewMethods"]
 
-_SKEW_SECONDS = 120
 _LOG = logging.getLogger("keyquorum")
 
 
@@ -373,7 +372,7 @@ class ReviewMethods:
         if terms.not_after <= now:
             raise RefusedError(Reason.EXPIRED, "the requested grant would have ended already", next_step=step)
         # A grant from the future would pass at a custodian that was restored and has lost its revocation.
-        if request.issued_at > now + _SKEW_SECONDS:
+        if request.issued_at > now + REQUEST_SKEW:
             step = "Compare your clock with the sender's."
             raise RefusedError(Reason.NOT_YET_VALID, "the request's time is in the future", next_step=step)
 

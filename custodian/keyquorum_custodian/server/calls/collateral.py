@@ -8,12 +8,12 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry, Gauge
 
+from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import SIGNER
-from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.offload import Work
-from keyquorum_custodian.trust.collateral import KeptCollateral, is_replaced
+from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperServicer
 from keyquorum_runtime.system.logs import logger
@@ -39,18 +39,20 @@ class CollateralService(CollateralKeeperServicer):
         gauge.set_function(lambda: next((each.expires_at for each in kept.spans()), math.inf))
 
     async def Keep(self, request: pb.CollateralBundle, context: Any) -> pb.KeptCollateral:
-        kept, topic = self._kept, Topic(SIGNER.name)
-        appointments = self._changes.restricting(topic)
-        replaced = {each.digest for each in self._changes.all_of(topic)[:-1]}
-        replaced |= {peek_bulletin(each.content).replaces for each in appointments}
-        standing = (each for each in appointments if each.digest not in replaced)
-        latest = max(standing, key=lambda each: int(each.means), default=None)
+        kept, latest = self._kept, self._appointment()
         if request.envelope:
             # The coordinator could cut this custodian off from a new appointment.
             self._require_current()
-            await self._work(kept.take, request.envelope, latest, self._changes.later_rosters(), replaced)
+            await self._work(kept.take, request.envelope, latest, self._changes.later_rosters())
             logger().info("collateral accepted", digest=kept.digest.hex())
         warnings = kept.warnings()
-        if kept.bundle and latest and is_replaced(kept.bundle, latest, replaced):
+        if kept.bundle and latest and kept.bundle.appointment != latest.digest:
             warnings.insert(0, "the stored collateral is from a replaced signer. Run `keyquorum collateral refresh`.")
         return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=warnings)
+
+    def _appointment(self) -> InForce | None:
+        """The ledger's newest one, or one that is kept from a lost log. A successor can have a lower version."""
+        topic = Topic(SIGNER.name)
+        replaced = {each.digest for log, _ in self._changes.logs() for each in log.all_of(topic)[:-1]}
+        found = self._changes.restricting(topic)
+        return max(found, key=lambda each: (each.digest not in replaced, int(each.means)), default=None)

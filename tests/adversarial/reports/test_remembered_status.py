@@ -1,0 +1,114 @@
+"""A running client's status remembers nothing that a new client would not believe."""
+
+import hashlib
+import os
+from dataclasses import replace
+from unittest.mock import AsyncMock
+
+from keyquorum.cluster.connection import Connection
+from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.crypto.signing import sign_many
+from keyquorum_core.operators.roster import RELEASE
+from keyquorum_custodian.server.calls import description, ledger_copies
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.v1.changes_pb2 import StateResponse
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
+from tests.adversarial.reports.test_false_stored_headers import on_wire
+from tests.support.custodian import build_committee
+from tests.support.scenes.ceremony_scene import open_scene
+
+__all__ = ["older", "scene"]
+FIVE = [("ch-1", "CH"), ("is-1", "IS"), ("no-1", "NO"), ("ch-2", "CH"), ("is-2", "IS")]
+
+LIARS, CUT = ("no-1", "is-2"), "ch-2"
+
+
+def rows(status):
+    return [(k.epoch, k.state, k.verified) for k in status.keys if k.key_id == "key-2"]
+
+
+async def test_an_outdated_statement_no_longer_verifies_an_epoch(tmp_path, monkeypatch):
+    monkeypatch.setattr(Tending, "forever", AsyncMock())
+    committee = build_committee(tmp_path / "c", FIVE, {"at_least": 3})
+    async with open_scene(committee, tmp_path / "k") as made:
+        await made.generate()
+        async with connect(made) as client:
+            (await client.data_key("key-1", **ABOUT)).close()
+        await next_roster(made, oldest_release=RELEASE)
+        await made.generate("key-2")
+        async with connect(made) as client:
+            await client.status()
+        told = await made.running.server.status_reporter.status()
+        node, listing, state = committee.nodes[CUT], description._epoch_list, ledger_copies.state
+        before = listing(node)
+        monkeypatch.setattr(description, "_epoch_list", lambda n: before if n.config.id in LIARS else listing(n))
+        monkeypatch.setattr(
+            ledger_copies,
+            "state",
+            lambda n, q: replace(state(n, q), history="ab" * 32) if n.config.id in LIARS else state(n, q),
+        )
+        await made.servers.pop(CUT).stop(0)  # it gets only questions from now on, and answers them honestly
+        await made.run(await made.plan(Kind.ROTATE, "key-2"))
+
+        def edit(request, answer):
+            if isinstance(answer, pb.ClusterStatusResponse):
+                del answer.epochs[:]
+                answer.epochs.extend(told.epochs)
+                answer.keys_digest = "same"
+                next(x for x in answer.custodians if x.health.custodian == CUT).health.circuit = "open"
+            if isinstance(answer, StateResponse) and request.question.status:
+                described, digest, listed = description.Description(node).attachments()
+                own = hashlib.sha256(described).hexdigest()
+                said = replace(
+                    state(node, ledger_copies.read_question(request.question)), description=own, epochs=digest
+                )
+                answer.statements[CUT] = said.sign(node.identity)
+                answer.contents.update({own: described, digest: listed})
+
+        on_wire(monkeypatch, edit)
+        async with connect(made) as client:
+            first = await client.status()
+            assert rows(first) == [(1, "active", True)]
+            monkeypatch.setattr(node.keystore, "highest_time", lambda: int(node.clock()) + 2 * 86400)
+            late = await client.status()
+        async with connect(made) as client:
+            fresh = await client.status()
+        assert rows(late) == rows(fresh) != rows(first)
+        assert not late.healthy
+
+
+async def test_an_invented_certificate_ends_with_its_roster(scene, monkeypatch):
+    committee, liars, hide = scene.committee, ("is-1", "no-1"), True
+    plan = committee.plan("key-2", 2, kind=Kind.ROTATE, certificate="0" * 64, policy=KeyPolicy(canary=True))
+    async with connect(scene) as client:
+        await next_roster(scene, rule={"at_least": 3})
+        plan = replace(plan, roster_digest=committee.roster.digest)
+        made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(plan.quorum.seed_count)), ("ch-1",))
+        envelope = sign_many([committee.nodes[x].identity for x in liars], CERTIFICATE_TYPE, made.to_payload())
+        honest = Connection.unary
+
+        async def unary(self, method, request, **options):
+            if isinstance(request, pb.GetKeyRequest) and request.key_id == "key-2":
+                return pb.ListKeysResponse(keys=[pb.Key(key_id="key-2", epoch=2, state="active", certificate=envelope)])
+            answer = await honest(self, method, request, **options)
+            if isinstance(answer, pb.ClusterStatusResponse):
+                answer.keys_digest = ""
+                answer.epochs.add(key_id="key-2", epoch=2, state="active", certificate_digest=made.digest)
+            if hide and isinstance(answer, StateResponse):
+                answer.statements.clear()
+            return answer
+
+        monkeypatch.setattr(Connection, "unary", unary)
+        await client.status()
+        hide = False
+        await client.status()
+        late = await client.status()
+    async with connect(scene) as client:
+        fresh = await client.status()
+    (kept,), (new,) = ([k for k in x.keys if k.key_id == "key-2"] for x in (late, fresh))
+    assert late.roster.digest == committee.roster.digest
+    assert late.quorum_reachable
+    assert (kept.canary, kept.problem.reason) == (False, new.problem.reason)
