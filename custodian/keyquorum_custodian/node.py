@@ -382,7 +382,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         owners=owners,
         delegates=Delegates(config.id, reader.changes, control, bulletins, cache(store.recipient)),
         control=control,
-        name_keys=NameKeys(config.id, owners, control, reader.changes, requests, added_owners),
+        name_keys=NameKeys(owners, control, reader.changes, requests, added_owners),
         epochs=epochs,
         canary=canary,
         leases=leases,

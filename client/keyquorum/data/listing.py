@@ -39,7 +39,7 @@ from keyquorum_core.changes.owners import (
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -155,9 +155,13 @@ class Listing:
         steps = await steps_from(self._changes, empty.identity.fingerprint)
         return bool(steps) and steps[0].owner == empty.owner
 
-    async def grant(self, header: DataSetHeader, grant: Grant, unless: str = "") -> tuple[bool, tuple[str, ...]]:
+    async def grant(
+        self, header: DataSetHeader, grant: Grant, unless: str = "", known: Sequence[Grant] = ()
+    ) -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids
-        of those that it replaced. Raises ``STATE`` if the grant with the id ``unless`` is listed, or has ended."""
+        of those that it replaced, also among the ``known`` ones that are in no list.
+
+        Raises ``STATE`` if the grant with the id ``unless`` is listed, or has ended."""
         # Custodians would ignore the grant in a list of another name.
         if (owner := header.description.owner) != self._owner.name:
             message = f"data set {header.description.name} is of {owner}, not of {self._owner.name}"
@@ -166,6 +170,8 @@ class Listing:
             raise only_the_teams_key(owner)
         new, ending = ListedGrant.of(grant), list[str]()
         marks = [ended(header.description.owner_identity, unless)] if unless else []
+        latest, outdated = granted(header.description.owner_identity, header.digest, grant.to), list[str]()
+        older = [each for each in known if not each.listed and (each.data_sha256, each.to) == (header.digest, grant.to)]
 
         def change(value: DataSetValue, reading: Reading) -> DataSetValue:
             if reading.statements.newest(value.topic).digest and value.digest != header.digest:
@@ -178,6 +184,11 @@ class Listing:
             # A hidden attempt may have ended some already.
             ending.extend(each.id for each in others if each.overlaps(new) and each.id not in ending)
             kept = [each for each in others if each.id not in ending]
+            time = int(reading.statements.newest(latest).means or 0)
+            if new not in value.grants:
+                time = max(time, new.issued_at, int(self._session.clock()))
+            listed = {*value.ids, *ending, new.id}
+            outdated[:] = (each.id for each in older if each.id not in listed and each.issued_at <= time + REQUEST_SKEW)
             key_id = header.key_id if not value.digest and is_trusted(header, self._owner) else value.key_id
             return replace(value, digest=header.digest, key_id=key_id, grants=with_entry(kept, new, "grants"))
 
@@ -185,8 +196,10 @@ class Listing:
             # In a fork without this change, custodians would take such a grant for one of release 0.2.
             if not grant.listed:
                 report.require(Needs.DECISION, "Repeat the command when the missing custodians are back.")
-            await self._update(report, self._data_set(header), change, f"grant {grant.id}", marks, adds=grant.id)
-        return report.decided, tuple(ending)
+            await self._update(
+                report, self._data_set(header), change, f"grant {grant.id}", [*marks, latest], adds=grant.id
+            )
+        return report.decided, (*ending, *outdated)
 
     async def grants_to(self, data: str, to: str) -> list[ListedGrant]:
         """The grants to this owner that have not ended, of the data set with this name or digest."""

@@ -22,7 +22,15 @@ from keyquorum_core.changes.standing import (
     require_roster_not_revoked,
     revoked_roster,
 )
-from keyquorum_core.changes.state import Effect, InForce, State, require_in_time, require_predecessor, roster_in_force
+from keyquorum_core.changes.state import (
+    Effect,
+    InForce,
+    State,
+    meaning,
+    require_in_time,
+    require_predecessor,
+    roster_in_force,
+)
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
 from keyquorum_core.encoding.members import Bool, Sha256, check_members, read_members, text, write_members
@@ -471,7 +479,12 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
 
 
 def _is_overtaken(transfer: Transfer, began: int, first: str, state: State) -> bool:
-    """Whether the chain from ``first`` has a transfer that began later, and ends at another heir."""
-    *givers, last = first, *(step.heir_fingerprint for step, _ in steps_from(first, state.newest))
-    signed = filter(None, (state.newest(transfer_topic(each)) for each in givers))
-    return last != transfer.heir_fingerprint and any(each.index > began for each in signed)
+    """Whether the chain from ``first``, or one that it has displaced, has a transfer that began later and ends at
+    another heir."""
+    while first:
+        *givers, last = first, *(step.heir_fingerprint for step, _ in steps_from(first, state.newest))
+        signed = filter(None, (state.newest(transfer_topic(each)) for each in givers))
+        if last != transfer.heir_fingerprint and any(each.index > began for each in signed):
+            return True
+        first = meaning(displaced(first), state).partition(" ")[0]
+    return False

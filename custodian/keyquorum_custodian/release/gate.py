@@ -591,7 +591,8 @@ class Gate:
         )
         if isinstance(verified.manifest, KeyRequest) and not case.data.sets:
             # Such a key depends on the owner's name alone, and a later identity can have the same name.
-            self._name_keys.require(verified.manifest.owner, case.epoch)
+            was_absent = self.custodian_id in case.epoch.facts.absent
+            self._name_keys.require(verified.manifest.owner, case.epoch, was_absent=was_absent)
         # What follows from signed bytes is cached. Owners, epochs and grants can end at any time.
         self._data_sets.check(case.data, case.revocations, case.now)
         for header, _ in case.data.sets:

@@ -34,18 +34,24 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.owners import Owners
 
-__all__ = ["Control", "not_inherited"]
+__all__ = ["Control", "Epoch", "not_inherited"]
 
 _Steps = Sequence[tuple[Step, InForce]]
 
 
-class _Epoch(Protocol):
+class Epoch(Protocol):
     """What an epoch's certificate says."""
 
-    key_id: str
-    epoch: int
-    policy: KeyPolicy
-    certificate_digest: str
+    @property
+    def key_id(self) -> str: ...
+    @property
+    def epoch(self) -> int: ...
+    @property
+    def policy(self) -> KeyPolicy: ...
+    @property
+    def certificate_digest(self) -> str: ...
+    @property
+    def created_at(self) -> int: ...
 
 
 class Control:
@@ -174,7 +180,7 @@ class Control:
         if any(step.by_operators for step, _ in self._steps_from(signer)):
             revocations.require_standing("owner", signer.fingerprint)
 
-    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: _Epoch) -> None:
+    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: Epoch) -> None:
         """``user`` may use what ``earlier`` has sealed to this epoch. Raises ``UNKNOWN_OWNER``, ``POLICY``."""
         if user == earlier:
             return
@@ -267,7 +273,7 @@ class Control:
                     next_step="It counts when a deciding set has. See who is missing with `keyquorum cluster status`.",
                 )
 
-    def require_recoverable(self, name: str, epoch: _Epoch, given: int | None) -> None:
+    def require_recoverable(self, name: str, epoch: Epoch, given: int | None) -> None:
         """The operators' step in the leaf ``given`` passes this epoch on. Raises ``POLICY``."""
         made = self._changes.index_of(epoch.certificate_digest)
         is_later = made is not None and given is not None and made > given  # the earlier identity has never used it
@@ -286,7 +292,7 @@ def _of_another(name: str, identity: PublicIdentity, present: PublicIdentity) ->
     )
 
 
-def not_inherited(name: str, epoch: _Epoch, why: str, advice: str = "") -> RefusedError:
+def not_inherited(name: str, epoch: Epoch, why: str, advice: str = "") -> RefusedError:
     allowed = "Operators can transfer it" if epoch.policy.recoverable else "Its policy lets only that owner transfer it"
     return RefusedError(
         Reason.POLICY,

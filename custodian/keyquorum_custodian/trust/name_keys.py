@@ -11,10 +11,9 @@ from keyquorum_core.ceremony.states import PLAN_SKEW
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.transfers import recovered, retired, steps_from, transfer_topic, transferred
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.added_owners import AddedOwners
-from keyquorum_custodian.trust.control import Control, not_inherited
+from keyquorum_custodian.trust.control import Control, Epoch, not_inherited
 from keyquorum_custodian.trust.holders import RequestIdentities, listings, possible_entries
 from keyquorum_custodian.trust.owners import Owners
 
@@ -29,7 +28,6 @@ class NameKeys:
 
     def __init__(
         self,
-        me: str,
         owners: Owners,
         control: Control,
         changes: Changes,
@@ -37,9 +35,9 @@ class NameKeys:
         added: AddedOwners,
     ) -> None:
         self._owners, self._control, self._changes = owners, control, changes
-        self._me, self._requests, self._added = me, requests, added
+        self._requests, self._added = requests, added
 
-    def require(self, name: str, epoch: HeldEpoch) -> None:
+    def require(self, name: str, epoch: Epoch, *, was_absent: bool = False) -> None:
         """The identity that controls this name may get this epoch's keys. Raises ``POLICY``, ``STORAGE``, and as
         :meth:`Control.identity`."""
         if epoch.policy.canary:
@@ -50,7 +48,7 @@ class NameKeys:
             return
         made = self._changes.index_of(epoch.certificate_digest) or 0
         # This custodian has not seen when a ceremony without it took place, and a plan can be dated ahead.
-        holder = self._holder(name, made, epoch.created_at - (PLAN_SKEW if self._me in epoch.facts.absent else 0))
+        holder = self._holder(name, made, epoch.created_at - (PLAN_SKEW if was_absent else 0))
         if holder is None or holder == user or (epoch.policy.recoverable and self._is_recovered(name, made, user)):
             return
         steps = self._control.steps_between(holder, user)

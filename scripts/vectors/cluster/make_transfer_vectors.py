@@ -150,10 +150,21 @@ def _kept_back() -> list[_Row]:
         transfers.heirs_name(heir): "team",
         transfers.transferred("lab"): giver,
     }
+    oldest = _almost("the oldest transfer", "oldest owner", "lab", "later heir", "team")
+    first = identity("oldest owner").public.fingerprint
+    same_heir = {
+        _mark(oldest[0][1]): "over",
+        transfers.retired(first): f"lab team {heir} owner",
+        transfers.heirs_name(heir): "team",
+        transfers.transferred("lab"): first,
+        transfers.displaced(first): f"{giver} {heir}",
+    }
     return [
+        *oldest,
         *former,
         *later,
         _counts("a later owner's transfer: over", later[0][1], last, over),
+        _counts("the oldest transfer, to the same heir: over", oldest[0][1], last, same_heir),
         _counts("a former owner's transfer: cancelled", former[0][1], last, {_mark(former[0][1]): "cancelled"}),
     ]
 

@@ -15,7 +15,7 @@ from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.leaves.continuation import Continuation, continue_from
 from keyquorum_core.leaves.types import Run
 from keyquorum_core.ledger.log_keys import LogSigner
@@ -411,8 +411,8 @@ def test_a_kept_list_of_revocations_and_the_one_of_the_new_log_both_apply(commit
         assert node.withdrawn.current().revoked.keys() == {("job", lost), ("job", other)}
 
 
-@pytest.mark.parametrize("versions", [(2, 3), (3, 2)])
-def test_the_highest_collateral_signer_counts_whether_it_is_kept_or_in_the_new_log(committee, versions):
+@pytest.mark.parametrize("versions", [(2, 3), (3, 2), (2, 2)])
+def test_no_collateral_signer_counts_while_the_logs_disagree(committee, versions):
     operators, place = [committee.operator.identity], {"cluster": "demo", "cluster_id": committee.roster.cluster_id}
     made = (appoint(Identity.generate(), operators, committee.clock.now, version=each) for each in versions)
     lost, other = (sign_bulletin(replace(peek_bulletin(each), **place), operators) for each in made)
@@ -422,14 +422,11 @@ def test_the_highest_collateral_signer_counts_whether_it_is_kept_or_in_the_new_l
     leave_out_last_change(committee)
     committee.ledger.enter(other)
     vouch(committee)
-    node, required = committee.nodes["ch-1"], []
-
-    async def work(_take, _envelope, appointment, *_):
-        required.append(appointment.means)
-
-    service = CollateralService(node.collateral, node.changes, work, CollectorRegistry(), lambda: None)
-    asyncio.run(service.Keep(CollateralBundle(envelope=b"a bundle"), None))
-    assert required == ["3"]
+    node = committee.nodes["ch-1"]
+    service = CollateralService(node.collateral, node.changes, None, CollectorRegistry(), lambda: None)
+    with pytest.raises(KeyquorumError, match="must appoint one again"):
+        asyncio.run(service.Keep(CollateralBundle(envelope=b"a bundle"), None))
+    assert "must appoint one again" in asyncio.run(service.Keep(CollateralBundle(), None)).warnings[0]
 
 
 @pytest.mark.parametrize("removal", ["undecided", "lost too"])
@@ -617,4 +614,6 @@ def test_a_lost_appointment_with_a_lower_version_still_replaces_its_predecessor(
     vouch(committee)
     leave_out_last_change(committee)
     node = committee.nodes["ch-1"]
-    assert CollateralService(node.collateral, node.changes, None, CollectorRegistry(), None)._appointment().means == "4"
+    assert (
+        CollateralService(node.collateral, node.changes, None, CollectorRegistry(), None)._appointment()[0].means == "4"
+    )

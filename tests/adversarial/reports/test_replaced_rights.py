@@ -119,3 +119,18 @@ def test_a_date_ahead_keeps_no_grant_of_release_2_alive(scene):
     scene.serves(wide)
     asyncio.run(Coordinator(scene.committee).listing(scene.hospital).grant(scene.header, Grant.peek(scene.new_grant())))
     scene.refuses_grant(wide, "REVOKED")
+
+
+def test_a_repeated_grant_names_only_the_unlisted_ones_that_have_ended(scene):
+    def replaced(*known):
+        listing = Coordinator(scene.committee).listing(scene.hospital)
+        return asyncio.run(listing.grant(scene.header, narrow, known=[Grant.peek(each) for each in known]))[1]
+
+    narrow, old = Grant.peek(scene.new_grant(not_after=gate.START + 9999)), Grant.peek(scene.old).id
+    assert replaced(scene.old) == (old,)
+    scene.committee.clock.now += 130
+    show(scene.committee)
+    scene.reopened()
+    wide = scene.grant(issued_at=int(scene.committee.clock()), not_after=gate.START + 9999)
+    assert replaced(scene.old, wide) == (old,)
+    scene.serves(wide)

@@ -66,13 +66,22 @@ export function endOfTransfer(state, digest) {
   const line = state.line(first);
   if (!line.includes(step.fingerprint)) {
     // The coordinator could keep a former owner's transfer until a later owner has passed the name on.
-    const overtaken = first && line.slice(0, -1).some((each) => state.get("transfer", each)?.position > position);
-    if (overtaken && line.at(-1) !== step.heir_fingerprint) return [mark("waiting", digest, null, "cancelled")];
+    if (isOvertaken(step, position, first, state)) return [mark("waiting", digest, null, "cancelled")];
     marks.push(mark("transferred", step.owner, null, step.fingerprint));
     if (first) marks.push(mark("displaced", step.fingerprint, null, `${first} ${line.at(-1)}`));
   }
   if (step.by_operators) marks.push(mark("recovered", step.owner));
   return marks;
+}
+
+/** Whether this chain, or one that it has displaced, has a transfer that began later and ends at another heir. */
+function isOvertaken(step, position, first, state) {
+  for (let giver = first; giver; giver = state.get("displaced", giver)?.means.split(" ")[0]) {
+    const line = state.line(giver);
+    const later = line.slice(0, -1).some((each) => state.get("transfer", each)?.position > position);
+    if (later && line.at(-1) !== step.heir_fingerprint) return true;
+  }
+  return false;
 }
 
 /** Whether the operators of the newest roster have signed this transfer, and that roster was not revoked while it waited. */

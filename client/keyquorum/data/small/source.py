@@ -81,6 +81,8 @@ class Source:
         self._stock_size = stock
         self._seen = seen
         self._present: tuple[KeyRecord, Stock] | None = None
+        self._kept_under = 0
+        """The version of the roster whose custodians have stated that they keep the present epoch."""
         self._changing = asyncio.Lock()
         self._filling = False
         self._needs_approvals = False  # then a call must not wait for people a second time, only for the stock
@@ -117,8 +119,11 @@ class Source:
                 self._seen.roster, self._seen.epoch = roster, 0
             self._seen.epoch = max(record.epoch, self._seen.epoch)
             await self._session.check_usable(record)
-            if self._present is None or self._present[0].certificate_sha256 != record.certificate_sha256:
+            is_same = self._present is not None and self._present[0].certificate_sha256 == record.certificate_sha256
+            if not is_same or self._kept_under != roster:
                 await self.epochs.keep(record.epoch)
+                self._kept_under = roster
+            if self._present is None or not is_same:
                 parts = self.digest, record.certificate_sha256.encode(), self._keys.identity.public.to_bytes()
                 path = self._session.profile.state_dir / "slots" / self.digest.hex()[:32]
                 self._present = record, await asyncio.to_thread(Stock, path, H("keyquorum/v1/stock", *parts))
@@ -136,13 +141,19 @@ class Source:
         while True:
             try:
                 await self._session.check_usable(record)
-                return await self._under(record, stock, min(count, most_slots(record.quorum)))
+                keys = await self._under(record, stock, min(count, most_slots(record.quorum)))
+                # Earlier custodians could have stated a registration that the ledger lacks.
+                if self._kept_under != (roster := self._session.profile.roster.version):
+                    await self.epochs.keep(record.epoch)
+                    self._kept_under = roster
             except KeyquorumError as error:
                 if not _may_be_rotated(error):
                     raise
                 tried, (record, stock) = record.certificate_sha256, await self._newest()
                 if record.certificate_sha256 == tried:
                     raise
+            else:
+                return keys
 
     async def _under(self, record: KeyRecord, stock: Stock, count: int) -> list[SlotKey]:
         if not (stock.entries and self._doubt and self._failed.pauses()):

@@ -22,7 +22,7 @@ from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.grants.named_data import GrantRecord, find_data, resolve
 from keyquorum.legacy.receipts import revoke_grant
 from keyquorum_core.datasets.code import code_digest, is_complete
-from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
+from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -138,13 +138,10 @@ class GrantMethods:
         if header.description.owner_identity != owner.identity.public:
             grant = replace(grant, signer=owner.identity.public)
         rival = replace(unless, signer=grant.signer).id if unless else ""
-        outdated = () if listing is None else await self._outdated_by(grant)
+        # Custodians end the grants that are in no list, also if the coordinator leaves them out here.
+        active = () if listing is None else [each.grant for each in await self.grants() if each.state == "active"]
         # The coordinator gets the grant only after the ledger has listed it, so a failure here leaves nothing usable.
-        decided, replaced = (True, ()) if listing is None else await listing.grant(header, grant, rival)
-        if listing is not None and outdated:  # a grant in the format of release 0.2 can be in the list too
-            staying = {each.id for each in await listing.grants_to(header.description.name, grant.to)}
-            outdated = tuple(each for each in outdated if each not in staying)
-        replaced = tuple(dict.fromkeys((*replaced, *outdated)))
+        decided, replaced = (True, ()) if listing is None else await listing.grant(header, grant, rival, active)
         for each in replaced:
             ends = (
                 "ends wherever the new one is in force" if decided else "can still be used until the ledger has decided"
@@ -157,14 +154,6 @@ class GrantMethods:
             _LOG.warning("warning: grant %s was signed, and may be in force in spite of this error", grant.id)
             raise
         return GrantRecord(grant, owner.name, header.description.name, "active" if decided else "pending", replaced)
-
-    async def _outdated_by(self, grant: Grant) -> tuple[str, ...]:
-        """The ids of the grants that are in no list, and end when ``grant`` is listed. Custodians end them also if the
-        coordinator leaves them out here."""
-        unlisted = [each.grant for each in await self.grants() if each.state == "active" and not each.grant.listed]
-        similar = [each for each in unlisted if (each.data_sha256, each.to) == (grant.data_sha256, grant.to)]
-        latest = max(grant.issued_at, int(self._session.clock())) + REQUEST_SKEW
-        return tuple(each.id for each in similar if each.issued_at <= latest and each.id != grant.id)
 
     async def fingerprint_of(self, name: str, given: str | os.PathLike[str] | None = None) -> str:
         """The fingerprint of an owner: the one that the caller gave, or the one that a quorum of custodians signs."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, Gauge
 
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import SIGNER
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.offload import Work
 from keyquorum_custodian.trust.collateral import KeptCollateral
@@ -19,6 +20,8 @@ from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperServicer
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["CollateralService"]
+
+_DISPUTED: Final = "a lost ledger has another collateral signer, so the operators must appoint one again"
 
 
 class CollateralService(CollateralKeeperServicer):
@@ -39,20 +42,26 @@ class CollateralService(CollateralKeeperServicer):
         gauge.set_function(lambda: next((each.expires_at for each in kept.spans()), math.inf))
 
     async def Keep(self, request: pb.CollateralBundle, context: Any) -> pb.KeptCollateral:
-        kept, latest = self._kept, self._appointment()
+        kept, (latest, is_disputed) = self._kept, self._appointment()
         if request.envelope:
             # The coordinator could cut this custodian off from a new appointment.
             self._require_current()
+            # A continuation could lose an appointment, and take a stolen signer's withheld one in its place.
+            if is_disputed:
+                raise RefusedError(Reason.ROLLBACK, _DISPUTED)
             await self._work(kept.take, request.envelope, latest, self._changes.later_rosters())
             logger().info("collateral accepted", digest=kept.digest.hex())
         warnings = kept.warnings()
-        if kept.bundle and latest and kept.bundle.appointment != latest.digest:
+        if is_disputed:
+            warnings.insert(0, _DISPUTED)
+        elif kept.bundle and latest and kept.bundle.appointment != latest.digest:
             warnings.insert(0, "the stored collateral is from a replaced signer. Run `keyquorum collateral refresh`.")
         return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=warnings)
 
-    def _appointment(self) -> InForce | None:
-        """The ledger's newest one, or one that is kept from a lost log. A successor can have a lower version."""
+    def _appointment(self) -> tuple[InForce | None, bool]:
+        """The appointment that no log has replaced, and whether the logs disagree about that. Versions do not count."""
         topic = Topic(SIGNER.name)
         replaced = {each.digest for log, _ in self._changes.logs() for each in log.all_of(topic)[:-1]}
         found = self._changes.restricting(topic)
-        return max(found, key=lambda each: (each.digest not in replaced, int(each.means)), default=None)
+        standing = {each.digest: each for each in found if each.digest not in replaced}
+        return next(iter(standing.values()), None), bool(found) and len(standing) != 1

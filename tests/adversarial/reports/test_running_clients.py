@@ -1,11 +1,14 @@
-"""A running client's status remembers nothing that a new client would not believe."""
+"""A running client remembers nothing that a new client would not believe."""
 
 import hashlib
 import os
 from dataclasses import replace
 from unittest.mock import AsyncMock
 
+import pytest
+
 from keyquorum.cluster.connection import Connection
+from keyquorum.data.small.epochs import REGISTER
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
@@ -52,6 +55,7 @@ async def test_an_outdated_statement_no_longer_verifies_an_epoch(tmp_path, monke
         )
         await made.servers.pop(CUT).stop(0)  # it gets only questions from now on, and answers them honestly
         await made.run(await made.plan(Kind.ROTATE, "key-2"))
+        age = 0
 
         def edit(request, answer):
             if isinstance(answer, pb.ClusterStatusResponse):
@@ -65,14 +69,14 @@ async def test_an_outdated_statement_no_longer_verifies_an_epoch(tmp_path, monke
                 said = replace(
                     state(node, ledger_copies.read_question(request.question)), description=own, epochs=digest
                 )
-                answer.statements[CUT] = said.sign(node.identity)
+                answer.statements[CUT] = replace(said, decided_at=said.decided_at - age).sign(node.identity)
                 answer.contents.update({own: described, digest: listed})
 
         on_wire(monkeypatch, edit)
         async with connect(made) as client:
             first = await client.status()
             assert rows(first) == [(1, "active", True)]
-            monkeypatch.setattr(node.keystore, "highest_time", lambda: int(node.clock()) + 2 * 86400)
+            age = 2 * 86400
             late = await client.status()
         async with connect(made) as client:
             fresh = await client.status()
@@ -112,3 +116,30 @@ async def test_an_invented_certificate_ends_with_its_roster(scene, monkeypatch):
     assert late.roster.digest == committee.roster.digest
     assert late.quorum_reachable
     assert (kept.canary, kept.problem.reason) == (False, new.problem.reason)
+
+
+@pytest.mark.parametrize("prepares", [False, True])
+async def test_a_cipher_forgets_a_false_registration_with_its_roster(scene, monkeypatch, prepares):
+    """False statements under the first roster stand in for its stolen keys."""
+    state = ledger_copies.state
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", **ABOUT)
+        mark = (source := await cipher._source()).epochs._mark(source.owner, 1)
+
+        def lie(node, question):
+            said, means = state(node, question), f"1/{REGISTER}"
+            false = {"newest": "ab" * 32, "decided": "ab" * 32, "newest_means": means, "decided_means": means}
+            return replace(said, topics=tuple(replace(t, **false) if t.tag == mark.tag else t for t in said.topics))
+
+        def registered():
+            return scene.committee.nodes["ch-1"].changes.newest(mark) is not None
+
+        with monkeypatch.context() as patch:
+            patch.setattr(ledger_copies, "state", lie)
+            await cipher.prepare()
+        assert not registered()
+        await next_roster(scene)
+        await client.status()
+        assert client.profile.roster.digest == scene.committee.roster.digest
+        await (cipher.prepare() if prepares else cipher.encrypt(b"new"))
+        assert registered()
