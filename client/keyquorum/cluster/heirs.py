@@ -58,10 +58,10 @@ async def _decided_meaning(changes: Changes, mark: Topic) -> str:
     return (await changes.read([mark])).statements.decided(mark).means
 
 
-async def _holders(changes: Changes, name: str, *, of_any_heir: bool = False) -> list[list[str]]:
+async def _holders(changes: Changes, name: str, heir: str = "", *, of_any_heir: bool = False) -> list[list[str]]:
     from keyquorum_core.changes.transfers import follow_stated, walk_holders
 
-    return await follow_stated(walk_holders(name, of_any_heir=of_any_heir), partial(_meaning, changes))
+    return await follow_stated(walk_holders(name, heir, of_any_heir=of_any_heir), partial(_meaning, changes))
 
 
 async def is_own(session: Session, identity: PublicIdentity) -> bool:
@@ -105,9 +105,10 @@ async def require_owners_header(session: Session, header: DataSetHeader) -> None
     about, changes = header.description, session.changes("owner")
     if changes is None:  # custodians of release 0.2 state nothing
         return
-    holders = {(await changes.about_owner(about.owner)).statements.fingerprint_of(about.owner)}
+    present = (await changes.about_owner(about.owner)).statements.fingerprint_of(about.owner)
+    holders = {present}
     if {about.owner_identity.fingerprint, header.signer.fingerprint} != holders:
-        holders.update(*await _holders(changes, about.owner))
+        holders.update(*await _holders(changes, about.owner, present))
     mark = sealer(about.owner, about.owner_identity, header.signer.fingerprint)
     may_sign = header.signer.fingerprint in holders or (await changes.read([mark])).statements.newest(mark).digest
     if about.owner_identity.fingerprint not in holders or not may_sign:
@@ -186,9 +187,9 @@ async def rivals(changes: Changes, owner: str, signer: PublicIdentity, heir: Pub
     return others
 
 
-async def earlier_by_chain(changes: Changes, name: str) -> list[list[PublicIdentity]]:
-    """The retired identities in each chain that leads to the name's heir, the latest first."""
-    return [await _identities(changes, each) for each in await _holders(changes, name)]
+async def earlier_by_chain(changes: Changes, name: str, heir: PublicIdentity) -> list[list[PublicIdentity]]:
+    """The retired identities in each chain of the name that leads to ``heir``, the latest first."""
+    return [await _identities(changes, each) for each in await _holders(changes, name, heir.fingerprint)]
 
 
 async def _identities(changes: Changes, retired: list[str]) -> list[PublicIdentity]:

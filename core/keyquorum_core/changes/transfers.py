@@ -160,9 +160,10 @@ def walk_steps(fingerprint: str) -> Walk[list[Step]]:
     return steps
 
 
-def walk_holders(name: str, *, of_any_heir: bool = False) -> Walk[list[list[str]]]:
+def walk_holders(name: str, heir: str = "", *, of_any_heir: bool = False) -> Walk[list[list[str]]]:
     """For each chain of this name, the fingerprints that had the name when they were retired. Both have the latest
-    first. Without ``of_any_heir``, a chain must end where the present one does. Raises ``STATE``."""
+    first. Without ``of_any_heir``, a chain must end at ``heir``, by default where the present one does.
+    Raises ``STATE``."""
     chains, holders = dict[str, list[str]](), set[str]()
     first, last = (yield transferred(name)), ""
     while first and first not in chains:  # marks from a lost log can form a circle
@@ -180,7 +181,7 @@ def walk_holders(name: str, *, of_any_heir: bool = False) -> Walk[list[list[str]
     found = list(chains.values())
     # The name's heir has inherited nothing from a chain that ends elsewhere.
     if not of_any_heir:
-        found = [chain for chain in found if chain[-1] == found[0][-1]]
+        found = [chain for chain in found if chain[-1] == (heir or found[0][-1])]
     return [[each for each in reversed(chain[:-1]) if each in holders] for chain in found]
 
 
@@ -481,10 +482,13 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
 def _is_overtaken(transfer: Transfer, began: int, first: str, state: State) -> bool:
     """Whether the chain from ``first``, or one that it has displaced, has a transfer that began later and ends at
     another heir."""
+    until = ""
     while first:
         *givers, last = first, *(step.heir_fingerprint for step, _ in steps_from(first, state.newest))
-        signed = filter(None, (state.newest(transfer_topic(each)) for each in givers))
+        # An heir that has lost the name could cancel its transfers with one of its own name.
+        holders = givers[: givers.index(until)] if until in givers else givers
+        signed = filter(None, (state.newest(transfer_topic(each)) for each in holders))
         if last != transfer.heir_fingerprint and any(each.index > began for each in signed):
             return True
-        first = meaning(displaced(first), state).partition(" ")[0]
+        first, _, until = meaning(displaced(first), state).partition(" ")
     return False

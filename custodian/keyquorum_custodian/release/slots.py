@@ -23,7 +23,7 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
     if with_data:
         raise RefusedError(Reason.DIGEST, "a request for slots opens no data set")
     # A transfer of the owner's name must not lift its limit, and neither must the recovery of another identity.
-    chains = control.earlier_by_chain(request.owner) or [[]]
+    chains = control.earlier_by_chain(request.owner, request.owner_identity.fingerprint) or [[]]
     oldest = max(_oldest(request, [request.owner_identity, *each], changes) for each in chains)
     # A thief of old ciphertexts could have them opened after their owner has moved on.
     if request.epoch < oldest:

@@ -119,9 +119,9 @@ class Control:
         heirs = {step.heir_fingerprint: mark.index or MAX_INTEGER for step, mark in self._steps_from(identity)}
         return {identity.fingerprint: 0, **heirs}
 
-    def earlier_by_chain(self, name: str) -> list[list[PublicIdentity]]:
-        """The retired identities in each chain of this name, the latest first."""
-        return [self._retired_in(each) for each in follow(walk_holders(name), self._changes.newest)]
+    def earlier_by_chain(self, name: str, heir: str = "") -> list[list[PublicIdentity]]:
+        """The retired identities in each chain that leads to this fingerprint or the last heir, the latest first."""
+        return [self._retired_in(each) for each in follow(walk_holders(name, heir), self._changes.newest)]
 
     def _retired_in(self, chain: Sequence[str]) -> list[PublicIdentity]:
         found = (self._changes.newest(transfer_topic(each)) for each in chain)

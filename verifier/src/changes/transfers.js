@@ -76,10 +76,13 @@ export function endOfTransfer(state, digest) {
 
 /** Whether this chain, or one that it has displaced, has a transfer that began later and ends at another heir. */
 function isOvertaken(step, position, first, state) {
-  for (let giver = first; giver; giver = state.get("displaced", giver)?.means.split(" ")[0]) {
+  for (let chain = first; chain; ) {
+    const [giver, last] = chain.split(" ");
     const line = state.line(giver);
-    const later = line.slice(0, -1).some((each) => state.get("transfer", each)?.position > position);
+    const holders = line.slice(0, last ? line.indexOf(last) : -1);
+    const later = holders.some((each) => state.get("transfer", each)?.position > position);
     if (later && line.at(-1) !== step.heir_fingerprint) return true;
+    chain = state.get("displaced", giver)?.means;
   }
   return false;
 }

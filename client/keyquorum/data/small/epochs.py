@@ -110,7 +110,7 @@ class Epochs:
 
     async def _holders(self) -> list[list[PublicIdentity]]:
         """For each chain of transfers, the identities that have or had the owner's name, the latest first."""
-        chains = await earlier_by_chain(self._changes, self._scope.owner) or [[]]
+        chains = await earlier_by_chain(self._changes, self._scope.owner, self._owner) or [[]]
         return [[self._owner, *each] for each in chains]
 
     async def _notices(self, chains: Sequence[Sequence[PublicIdentity]], epochs: Sequence[int]) -> dict[int, str]:
