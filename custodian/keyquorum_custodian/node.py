@@ -243,6 +243,7 @@ class Node:
             for kind in BULLETIN_KINDS
             if not self.bulletins.digest(kind.name)
         ]
+        out += self.collateral.signer_warnings(self.changes)
         return out + self.bulletins.warnings() + self.ledger_documents.warnings() + self.collateral.warnings()
 
     @property

@@ -9,15 +9,17 @@ from pathlib import Path
 from keyquorum_core.attestation.formats.collateral_files import Span
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.collateral.bundle import CUSTODIANS, MAX_BUNDLE, CollateralBundle, Signers, open_bundle
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.collateral.bundle import CUSTODIANS, MAX_BUNDLE, SIGNER, CollateralBundle, Signers, open_bundle
 from keyquorum_core.collateral.objections import max_ages
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["KeptCollateral"]
+__all__ = ["KeptCollateral", "appointment_in"]
 
 
 class KeptCollateral:
@@ -74,3 +76,27 @@ class KeptCollateral:
         first = {each.kind: each for each in reversed(self.spans()) if each.due(now)}
         effect = "From then on, workers that need it get no keys. Check `keyquorum collateral refresh`."
         return [self._problem] if self._problem else [f"{each.says(now)}. {effect}" for each in first.values()]
+
+    def signer_warnings(self, changes: Changes) -> list[str]:
+        try:
+            appointed = appointment_in(changes)
+        except RefusedError as error:
+            return [error.message]
+        if self.bundle and appointed and self.bundle.appointment != appointed.digest:
+            return ["the stored collateral is from a replaced signer. Run `keyquorum collateral refresh`."]
+        return []
+
+
+def appointment_in(changes: Changes) -> InForce | None:
+    """The appointment that no log has replaced, whatever its version. Raises ``ROLLBACK`` if the logs disagree."""
+    topic = Topic(SIGNER.name)
+    if not (found := changes.restricting(topic)):
+        return None
+    replaced = {each.digest for log, _ in changes.logs() for each in log.all_of(topic)[:-1]}
+    standing = {each.digest: each for each in found if each.digest not in replaced}
+    # A continuation could lose an appointment, and take a stolen signer's withheld one in its place.
+    if len(standing) != 1:
+        raise RefusedError(
+            Reason.ROLLBACK, "a lost ledger has another collateral signer, so the operators must appoint one again"
+        )
+    return next(iter(standing.values()))

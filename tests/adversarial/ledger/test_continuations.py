@@ -28,6 +28,7 @@ from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.release.delegates import Delegates
 from keyquorum_custodian.server.calls.collateral import CollateralService
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
+from keyquorum_custodian.trust.collateral import appointment_in
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest
 from tests.adversarial.ceremonies.test_drill_documents import following
@@ -613,7 +614,4 @@ def test_a_lost_appointment_with_a_lower_version_still_replaces_its_predecessor(
         digest = made.digest
     vouch(committee)
     leave_out_last_change(committee)
-    node = committee.nodes["ch-1"]
-    assert (
-        CollateralService(node.collateral, node.changes, None, CollectorRegistry(), None)._appointment()[0].means == "4"
-    )
+    assert appointment_in(committee.nodes["ch-1"].changes).means == "4"

@@ -110,6 +110,7 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
         show(committee)
     refused(Reason.ROLLBACK, keep, thief, old)
     assert "replaced signer" in keep()[0]
+    assert keep()[0] in node.warnings()
     assert not keep(good, new)
     refused(Reason.ROLLBACK, keep, thief, old)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from typing import Final
 
@@ -10,9 +11,9 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.report import Needs, Report
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
-from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralStub
@@ -22,6 +23,7 @@ from keyquorum_runtime.rpc.claimed import hint, ignored
 
 __all__ = ["exchange"]
 
+_LOG = logging.getLogger("keyquorum")
 _MAX_WORKERS: Final = 10_000
 _FORGET_AFTER: Final = 30 * 86400
 
@@ -59,11 +61,12 @@ async def exchange(profile: Profile, folder: Folder, *, publish: bool) -> dict[s
 async def _enter(connection: Connection, profile: Profile, appointment: bytes) -> str:
     """Put the appointment into the ledger, so that custodians refuse earlier signers. Returns the problem, if any."""
     change, changes = peek_bulletin(appointment), Changes(connection, profile)
-    if not change.cluster_id:  # it is from before the upgrade
-        return ""
     step = "Use the newest appointment. It must name the one before it: see --replaces of `keyquorum bulletin create`."
     topic = Topic(change.kind)  # a replaced appointment is still in the ledger
     try:
+        if not change.cluster_id:
+            await _require_from_before_upgrade(changes, topic)
+            return ""
         statements = (await changes.ask([topic], [change.digest])).statements
         try:
             with Report(Needs.LEDGER, step, warns=False) as report:
@@ -74,3 +77,13 @@ async def _enter(connection: Connection, profile: Profile, appointment: bytes) -
     except KeyquorumError as error:
         return f"custodians may accept another signer: {error}"
     return ""
+
+
+async def _require_from_before_upgrade(changes: Changes, topic: Topic) -> None:
+    """An appointment without a cluster id cannot enter the ledger, so it ends no other signer."""
+    text = "the appointment has no cluster id, so it replaces no other signer"
+    step = "Ask the operators to sign a new one, with --roster."
+    statements = (await changes.read([topic, ROSTER, UPGRADED])).statements
+    if statements.newest(topic).digest or not statements.may_be_upgraded():
+        raise RefusedError(Reason.BULLETIN, text, next_step=step)
+    _LOG.warning("warning: %s. It counts only at custodians that had it before the upgrade. %s", text, step)

@@ -178,7 +178,7 @@ class Round:
                     **{name: data for name, data in old.current(version).items() if name not in self.files},
                     **files,
                 }
-            same_signer = old.rank[0] == peek_bulletin(self._folder.appointment).version
+            same_signer = old.appointment == peek_bulletin(self._folder.appointment).digest
             if same_signer and old.files == files and version - old.rank[1] < _DAY:
                 return
             version = max(version, old.rank[1] + 1)
