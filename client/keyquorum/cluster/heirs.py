@@ -110,7 +110,8 @@ async def require_owners_header(session: Session, header: DataSetHeader) -> None
     if {about.owner_identity.fingerprint, header.signer.fingerprint} != holders:
         holders.update(*await _holders(changes, about.owner, present))
     mark = sealer(about.owner, about.owner_identity, header.signer.fingerprint)
-    may_sign = header.signer.fingerprint in holders or (await changes.read([mark])).statements.newest(mark).digest
+    is_holder = header.signer.fingerprint in holders and await leads_to(changes, about.owner_identity, header.signer)
+    may_sign = is_holder or (await changes.read([mark])).statements.newest(mark).digest
     if about.owner_identity.fingerprint not in holders or not may_sign:
         raise _of_stranger(header)
 
@@ -188,8 +189,15 @@ async def rivals(changes: Changes, owner: str, signer: PublicIdentity, heir: Pub
 
 
 async def earlier_by_chain(changes: Changes, name: str, heir: PublicIdentity) -> list[list[PublicIdentity]]:
-    """The retired identities in each chain of the name that leads to ``heir``, the latest first."""
-    return [await _identities(changes, each) for each in await _holders(changes, name, heir.fingerprint)]
+    """The retired identities in each chain of the name that ends at ``heir``, the latest first. Raises
+    ``UNKNOWN_OWNER`` if it is retired too."""
+    from keyquorum_core.changes.transfers import retired_error
+
+    chains = await _holders(changes, name, heir.fingerprint)
+    # A running client would lose the limits that its owner had inherited, and miss those of the next heir.
+    if steps := await steps_from(changes, heir.fingerprint):
+        raise retired_error(steps[-1])
+    return [await _identities(changes, each) for each in chains]
 
 
 async def _identities(changes: Changes, retired: list[str]) -> list[PublicIdentity]:

@@ -22,7 +22,7 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
     # A right to use slots must not open a data set with the same name.
     if with_data:
         raise RefusedError(Reason.DIGEST, "a request for slots opens no data set")
-    # A transfer of the owner's name must not lift its limit, and neither must the recovery of another identity.
+    # An heir without a limit of its own keeps the giver's, also after the recovery of another identity.
     chains = control.earlier_by_chain(request.owner, request.owner_identity.fingerprint) or [[]]
     oldest = max(_oldest(request, [request.owner_identity, *each], changes) for each in chains)
     # A thief of old ciphertexts could have them opened after their owner has moved on.

@@ -15,6 +15,7 @@ from tests.adversarial.operators.test_undecided_transfers import client
 from tests.adversarial.owners import test_transfers
 from tests.adversarial.owners.test_unwanted_transfers import session_of
 from tests.support.ceremonies import refused
+from tests.support.data_sets import make_header
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transfers import PERIOD
@@ -137,3 +138,23 @@ def test_a_grantee_takes_no_header_from_a_chain_that_has_lost_the_name(scene):
     check()
     scene.joins(later)
     refused(Reason.UNKNOWN_OWNER, check)
+
+
+def test_a_client_whose_owner_is_retired_reads_no_lower_limit(scene):
+    first, heir, last = doras(scene, 3)
+    scene.joins(first)
+    limit(scene, first, 2)
+    scene.transfer(first, heir, name="dora")
+    scene.joins(heir)
+    assert oldest(scene, heir) == [2, 2]
+    scene.transfer(heir, last, name="dora")
+    refused(Reason.UNKNOWN_OWNER, oldest, scene, heir)
+
+
+def test_a_grantee_refuses_the_giver_as_signer_of_the_heirs_data(scene):
+    scene.transfer()
+    real = scene.sealed(scene.heir, name="new")
+    false = make_header(real.description, b"x" * 32, scene.to, scene.hospital.identity)
+    session = client(scene.committee, list(scene.committee.ids))._session
+    asyncio.run(require_owners_header(session, real))
+    refused(Reason.UNKNOWN_OWNER, asyncio.run, require_owners_header(session, false))
