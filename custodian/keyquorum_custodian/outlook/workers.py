@@ -22,6 +22,7 @@ from keyquorum_runtime.timestamps import moment
 __all__ = ["Candidate", "Wanted", "Workers"]
 
 _OF_THE_MACHINE: Final = frozenset({"region", "provider", "model", "inspected_by", "inspection_age_days"})
+_ACCEPT: Final = "Operators accept its image in the reference values, or the owner names an accepted one."
 _GPU: Final = EVIDENCE_TYPES["nvidia-gpu"].hardware
 
 
@@ -80,10 +81,19 @@ class Workers:
         self._images = _common_images(self._references)
         self._machines: dict[tuple[Machine, str], KeyquorumError | None] = {}
         """Each kind of machine and hardware, with the reason why none of them gets keys."""
+        usable = dict[Machine, set[str]]()
         for hardware, machine in listed.items():
+            kinds = usable.setdefault(machine, set())
+            refusal = None if hardware.kind in kinds else self._refusal(node, hardware)
+            if refusal is None:
+                kinds.add(hardware.kind)
             where = replace(machine, name="", owner=""), hardware.kind
             if hardware.kind not in _GPU and (where not in self._machines or self._machines[where] is not None):
-                self._machines[where] = self._refusal(node, hardware)
+                self._machines[where] = refusal
+        self._parts: dict[Machine, set[frozenset[str]]] = {}
+        """For each kind of machine, the kinds of usable hardware that one machine has together."""
+        for machine, kinds in usable.items():
+            self._parts.setdefault(replace(machine, name="", owner=""), set()).add(frozenset(kinds))
         one_type = len({each.type for each in self._images}) == 1
         # With several types of evidence, a worker could have several images.
         self._known = _OF_THE_MACHINE | {"images"} if one_type else _OF_THE_MACHINE
@@ -116,12 +126,43 @@ class Workers:
         if all(refusals := list(near.values())) and (first := refusals[0]) is not None:
             message = f"every machine for it is revoked or in quarantine: {first.message}"
             raise RefusedError(first.reason, message, next_step=first.next_step, details={"target": "hardware"})
+        choices = self._needed_types(wanted)
+        whole = [where for where, refusal in near.items() if refusal is None and self._has_parts(*where, choices)]
+        if not whole:
+            message = f"no machine for it has usable hardware for all of {', '.join(sorted(choices[0]))}"
+            step = "Operators add such a machine to the inventory, or lift the revocation or quarantine."
+            raise RefusedError(Reason.PROVENANCE, message, next_step=step)
         for image in images:
             simulated = any(image.type in each.only_simulated for each in self._references)
             known = self._known | {"development"} if simulated else self._known
-            for (machine, kind), refusal in near.items():
-                if refusal is None and _runs_on(image, kind):
+            for machine, kind in whole:
+                if _runs_on(image, kind):
                     yield Candidate(machine, image, simulated, known)
+
+    def _needed_types(self, wanted: Wanted) -> list[set[str]]:
+        """A worker needs all types of evidence in one of these sets. Raises ``MEASUREMENT`` if there is no set."""
+        now, with_images, found = self._clock(), {each.type for each in self._images}, []
+        standing = [each for each in self._images if now < each.ends_at and not self._is_revoked(each)]
+        for registers in wanted.machines or [{}]:
+            named = {name.partition(".")[0] for name in registers}
+            fitting = {each.type for each in standing if each.type not in named or _is_named(each, registers)}
+            if named | with_images.intersection(wanted.evidence_types) <= fitting:
+                found.append(named.union(wanted.evidence_types))
+        if not found:
+            raise RefusedError(
+                Reason.MEASUREMENT, "one of its types of evidence has no accepted image", next_step=_ACCEPT
+            )
+        return found
+
+    def _has_parts(self, machine: Machine, kind: str, choices: list[set[str]]) -> bool:
+        return any(
+            kind in parts and all(parts.intersection(EVIDENCE_TYPES[each].hardware or parts) for each in types)
+            for parts in self._parts[machine]
+            for types in choices
+        )
+
+    def _is_revoked(self, image: AcceptedImage) -> bool:
+        return self._revocations.find("measurement", f"{image.type}:{image.measurement}") is not None
 
     def _usable(self, wanted: Wanted) -> list[AcceptedImage]:
         fitting = [
@@ -130,7 +171,7 @@ class Workers:
             if wanted.role is None or each.has_role(wanted.role)
             if all(each.name in names for names in wanted.images if names)
             if not wanted.machines or any(_is_named(each, registers) for registers in wanted.machines)
-            if self._revocations.find("measurement", f"{each.type}:{each.measurement}") is None
+            if not self._is_revoked(each)
         ]
         fitting.sort(key=lambda each: -each.ends_at)
         now = self._clock()
@@ -139,8 +180,7 @@ class Workers:
         message = f"no accepted image may run it as {'an agent' if wanted.role == AGENT else 'a job'}"
         if fitting:
             message = f"the grace period of its last image, {fitting[0].name}, ended on {moment(fitting[0].ends_at)}"
-        step = "Operators accept its image in the reference values, or the owner names an accepted one."
-        raise RefusedError(Reason.MEASUREMENT, message, next_step=step)
+        raise RefusedError(Reason.MEASUREMENT, message, next_step=_ACCEPT)
 
 
 def _stays(machine: Machine, later: Machine | None) -> bool:

@@ -1,0 +1,112 @@
+"""The status knows that a service stops when one of its machine's parts is refused."""
+
+import pytest
+
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_custodian.trust.review import DocumentReview
+from tests.support import vendor
+from tests.support.scenes import changes, outlook
+from tests.support.vendors import composite
+
+
+@pytest.fixture
+def world(tmp_path):
+    made = outlook.World(tmp_path)
+    made.last = {}
+    for node in made.nodes.values():
+        DocumentReview(node.config).choose("automatic")
+    yield made
+    made.close()
+
+
+def change(world, kind, body):
+    world.version += 1
+    committee, now = world.committee, int(world.clock())
+    made = sign_bulletin(
+        Bulletin(
+            "demo",
+            kind,
+            world.version,
+            now,
+            now + 300 * 86400,
+            body,
+            cluster_id=committee.roster.cluster_id,
+            replaces=world.last.get(kind, ""),
+        ),
+        [committee.operator.identity],
+    )
+    world.last[kind] = peek_bulletin(made).digest
+    return made
+
+
+def decide(world, kind, body):
+    changes.enter(world.committee, change(world, kind, body))
+    assert changes.ask(world.committee, changes=[world.last[kind]]).confirmation(world.last[kind]).outcome == "in force"
+
+
+def entries(target, subjects):
+    return [{"target": target, "subject": each, "reason": "test", "at": 1} for each in subjects]
+
+
+def agree(world, thing):
+    served, status = world.attempt(thing), world.status()
+    said = status[thing.subject.id]
+    assert not served
+    assert not said.works
+
+
+def service(world, monkeypatch, types, machine):
+    committee, cls = world.committee, type(world.committee)
+    manifest, made = cls.manifest, outlook.Service
+    monkeypatch.setattr(outlook, "Service", lambda **k: made(**k | {"machines": (machine,)}))
+    monkeypatch.setattr(cls, "manifest", lambda self, **k: manifest(self, **k, evidence_types=tuple(sorted(types))))
+    ticks = iter(range(10**6, 10**7, 1000))
+
+    def evidence(self, recipient, signing):
+        nonces = {
+            n: (x.windows.number(), x.windows.current_nonces()[x.windows.number()]) for n, x in committee.nodes.items()
+        }
+        return composite.worker_document(
+            types,
+            nonces,
+            hpke_key=recipient.public,
+            signing_key=signing.public.to_bytes(),
+            quote={"clock": next(ticks)},
+        )
+
+    monkeypatch.setattr(cls, "evidence", evidence)
+    thing = world.add_service()
+    assert len(world.attempt(thing)) == 3
+    assert world.status()[thing.subject.id].works
+    return thing
+
+
+@pytest.mark.parametrize("how", ["revoked", "removed"])
+@pytest.mark.parametrize("part", ["sev-snp", "nvidia-gpu", "tpm2"])
+def test_a_service_needs_each_kind_of_hardware(world, monkeypatch, part, how):
+    types = sorted({"sev-snp", part})
+    ids = {each: composite.hardware()[each] for each in types}
+    decide(world, "reference-values", vendor.reference_json() | {part: composite.reference_body()[part]})
+    decide(world, "inventory", {"machines": [{**vendor.MACHINE, "hardware": ids}]})
+    thing = service(world, monkeypatch, types, {"sev-snp.image": "worker"})
+    if how == "revoked":
+        decide(world, "revocations", {"revoked": entries("hardware", [f"{part}:{x}" for x in ids[part]]), "lifted": []})
+    else:
+        del ids[part]
+        decide(
+            world,
+            "inventory",
+            {"machines": [{**vendor.MACHINE, "hardware": ids or {"tdx": composite.hardware()["tdx"]}}]},
+        )
+    agree(world, thing)
+
+
+def test_a_tpm_does_not_stand_in_for_a_revoked_chip(world, monkeypatch):
+    types = ["sev-snp", "tpm2"]
+    ids = {each: composite.hardware()[each] for each in types}
+    decide(world, "reference-values", vendor.reference_json() | {"tpm2": composite.reference_body()["tpm2"]})
+    decide(world, "inventory", {"machines": [{**vendor.MACHINE, "hardware": ids}]})
+    index, value = next(iter(composite.PCRS.items()))
+    thing = service(world, monkeypatch, types, {"sev-snp.image": "worker", f"tpm2.pcr{index}": value.hex()})
+    decide(world, "revocations", {"revoked": entries("hardware", [f"sev-snp:{ids['sev-snp'][0]}"]), "lifted": []})
+    agree(world, thing)
