@@ -9,7 +9,7 @@ lets a section accept an older value until a date.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -54,8 +54,8 @@ class ReferenceValues:
     """By type of evidence, as :meth:`EvidenceType.read_section` returns them."""
     grace_periods: tuple[tuple[str, int], ...] = ()
     """Everything that is accepted only ``until`` a second, in words, with that second."""
-    image_members: Mapping[tuple[str, str], tuple[str, int]] = field(default_factory=dict)
-    """By type and name: an image's measurement, and the first second at which it is refused."""
+    accepted_images: tuple[AcceptedImage, ...] = ()
+    """As :meth:`images`, with measurements and ends."""
     only_simulated: frozenset[str] = frozenset()
     """The types whose sections name no root of their vendor, so that only simulated hardware can pass."""
 
@@ -86,11 +86,6 @@ class ReferenceValues:
         for kind, section in self.sections.items():
             for name, roles in load_type(kind).images(section):
                 yield kind, name, roles
-
-    def accepted_images(self) -> Iterator[AcceptedImage]:
-        """As :meth:`images`, with measurements and ends."""
-        for kind, name, roles in self.images():
-            yield AcceptedImage(kind, name, roles, *self.image_members.get((kind, name), ("", _NEVER)))
 
     def measurements(self) -> Iterator[tuple[str, str, str]]:
         """Type, name and measurement (hex) of each image that revocations can name."""
@@ -129,7 +124,7 @@ class ReferenceValues:
                 actual="none",
             )
         periods = tuple(each for kind in sections for each in _grace_periods(kind, bulletin.body[kind]))
-        images = {(kind, name): members for kind in sections for name, members in _images(bulletin.body[kind])}
+        images = tuple(each for kind in sections for each in _images(kind, sections[kind], bulletin.body[kind]))
         simulated = frozenset(kind for kind in sections if _lacks_roots(bulletin.body[kind]))
         accepted = MappingProxyType(sections)
         return cls(bulletin.version, bulletin.digest, max_evidence_age, accepted, periods, images, simulated)
@@ -142,12 +137,16 @@ def _lacks_roots(section: object) -> bool:
     return ("development_roots" in section and not section.get("roots")) or any(map(_lacks_roots, section.values()))
 
 
-def _images(section: Any) -> Iterator[tuple[str, tuple[str, int]]]:
-    """Every type of evidence that names images calls their list ``images``. The section has been checked."""
-    for each in section.get("images", ()):
-        if isinstance(each, Mapping) and "name" in each:
-            measurement = str(each.get("measurement") or each.get("mrtd") or "").lower()
-            yield each["name"], (measurement, each["until"] + 1 if "until" in each else _NEVER)
+def _images(kind: str, section: Any, body: Any) -> Iterator[AcceptedImage]:
+    """Every type of evidence that names images calls their list ``images``. ``section`` was read from ``body``."""
+    # A cloud's section has the chip's inside. Any of its images can run with any image of the virtual TPM.
+    chip = body.get("sev-snp") or body.get("tdx")
+    listed = (each for each in (chip or body).get("images", ()) if isinstance(each, Mapping))
+    ends = {each["name"]: each["until"] + 1 for each in listed if "until" in each}
+    measured = dict(load_type(kind).measurements(section))
+    for name, roles in load_type(kind).images(section):
+        for each in measured if chip else (name,):
+            yield AcceptedImage(kind, name, roles, measured.get(each, b"").hex(), ends.get(each, _NEVER))
 
 
 def _grace_periods(where: str, value: object) -> Iterator[tuple[str, int]]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from typing import Final
 
 from keyquorum_core.attestation.inventory import INVENTORY, HardwareId, Machine
@@ -23,6 +24,7 @@ __all__ = ["Candidate", "Wanted", "Workers"]
 
 _OF_THE_MACHINE: Final = frozenset({"region", "provider", "model", "inspected_by", "inspection_age_days"})
 _ACCEPT: Final = "Operators accept its image in the reference values, or the owner names an accepted one."
+_END: Final = attrgetter("ends_at")
 _GPU: Final = EVIDENCE_TYPES["nvidia-gpu"].hardware
 
 
@@ -126,7 +128,7 @@ class Workers:
         if all(refusals := list(near.values())) and (first := refusals[0]) is not None:
             message = f"every machine for it is revoked or in quarantine: {first.message}"
             raise RefusedError(first.reason, message, next_step=first.next_step, details={"target": "hardware"})
-        choices = self._needed_types(wanted)
+        choices, last = self._needed_types(wanted)
         whole = [where for where, refusal in near.items() if refusal is None and self._has_parts(*where, choices)]
         if not whole:
             message = f"no machine for it has usable hardware for all of {', '.join(sorted(choices[0]))}"
@@ -137,22 +139,28 @@ class Workers:
             known = self._known | {"development"} if simulated else self._known
             for machine, kind in whole:
                 if _runs_on(image, kind):
-                    yield Candidate(machine, image, simulated, known)
+                    yield Candidate(machine, min(image, last, key=_END), simulated, known)
 
-    def _needed_types(self, wanted: Wanted) -> list[set[str]]:
-        """A worker needs all types of evidence in one of these sets. Raises ``MEASUREMENT`` if there is no set."""
-        now, with_images, found = self._clock(), {each.type for each in self._images}, []
-        standing = [each for each in self._images if now < each.ends_at and not self._is_revoked(each)]
+    def _needed_types(self, wanted: Wanted) -> tuple[list[set[str]], AcceptedImage]:
+        """A worker needs all types of evidence in one of these sets, and no set outlasts this image. Raises
+        ``MEASUREMENT`` if there is no set."""
+        now, with_images, found, ending = self._clock(), {each.type for each in self._images}, [], []
+        standing = [
+            each
+            for each in sorted(self._images, key=_END)
+            if now < each.ends_at and not self._is_revoked(each) and (wanted.role is None or each.has_role(wanted.role))
+        ]
         for registers in wanted.machines or [{}]:
             named = {name.partition(".")[0] for name in registers}
-            fitting = {each.type for each in standing if each.type not in named or _is_named(each, registers)}
-            if named | with_images.intersection(wanted.evidence_types) <= fitting:
+            latest = {each.type: each for each in standing if each.type not in named or _is_named(each, registers)}
+            if standing and (needed := named | with_images.intersection(wanted.evidence_types)) <= latest.keys():
                 found.append(named.union(wanted.evidence_types))
+                ending.append(min((latest[each] for each in sorted(needed)), key=_END, default=standing[-1]))
         if not found:
             raise RefusedError(
                 Reason.MEASUREMENT, "one of its types of evidence has no accepted image", next_step=_ACCEPT
             )
-        return found
+        return found, max(ending, key=_END)
 
     def _has_parts(self, machine: Machine, kind: str, choices: list[set[str]]) -> bool:
         return any(
@@ -191,7 +199,9 @@ def _stays(machine: Machine, later: Machine | None) -> bool:
 
 def _common_images(references: Sequence[ReferenceValues]) -> list[AcceptedImage]:
     """The images that all these reference values accept, each until its first end."""
-    ends = [{replace(each, ends_at=0): each.ends_at for each in one.accepted_images()} for one in references]
+    ends = [
+        {replace(each, ends_at=0): each.ends_at for each in sorted(one.accepted_images, key=_END)} for one in references
+    ]
     return [
         replace(image, ends_at=min(each[image] for each in ends))
         for image in ends[0]

@@ -2,11 +2,12 @@
 
 import pytest
 
+from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support import vendor
 from tests.support.scenes import changes, outlook
-from tests.support.vendors import composite
+from tests.support.vendors import clouds, composite
 
 
 @pytest.fixture
@@ -110,3 +111,55 @@ def test_a_tpm_does_not_stand_in_for_a_revoked_chip(world, monkeypatch):
     thing = service(world, monkeypatch, types, {"sev-snp.image": "worker", f"tpm2.pcr{index}": value.hex()})
     decide(world, "revocations", {"revoked": entries("hardware", [f"sev-snp:{ids['sev-snp'][0]}"]), "lifted": []})
     agree(world, thing)
+
+
+def with_tpm(world, monkeypatch, pcr=True):
+    types = ["sev-snp", "tpm2"]
+    body = vendor.reference_json() | {"tpm2": composite.reference_body()["tpm2"]}
+    decide(world, "reference-values", body)
+    decide(
+        world, "inventory", {"machines": [{**vendor.MACHINE, "hardware": {t: composite.hardware()[t] for t in types}}]}
+    )
+    index, value = next(iter(composite.PCRS.items()))
+    machine = {"sev-snp.image": "worker"} | ({f"tpm2.pcr{index}": value.hex()} if pcr else {})
+    return body, service(world, monkeypatch, types, machine)
+
+
+@pytest.mark.parametrize("pcr", [True, False])
+def test_each_image_needs_the_role(world, monkeypatch, pcr):
+    body, thing = with_tpm(world, monkeypatch, pcr)
+    body["sev-snp"]["images"][0]["roles"] = ["worker"]
+    decide(world, "reference-values", body)
+    agree(world, thing)
+
+
+@pytest.mark.parametrize("pcr", [True, False])
+def test_a_service_stops_with_the_first_of_its_images(world, monkeypatch, pcr):
+    body, thing = with_tpm(world, monkeypatch, pcr)
+    images = body["sev-snp"]["images"]
+    images.append(images[0] | {"name": "next", "measurement": "ab" * 48})
+    end = images[0]["until"] = int(world.clock()) + 900
+    decide(world, "reference-values", body)
+    assert world.status()[thing.subject.id].stops_at == end + 1
+    world.wait(end + 60)
+    agree(world, thing)
+
+
+def test_the_status_knows_each_measurement_that_can_be_revoked(world):
+    decide(world, "reference-values", composite.reference_body())
+    value = world.nodes["ch-1"].bulletins.get(REFERENCE_VALUES).value
+    assert not set(value.measurements()) - {(e.type, e.name, e.measurement) for e in value.accepted_images}
+
+
+@pytest.mark.parametrize("kind", ["sev-snp", "tdx", "nitro-tpm", "az-snp-vtpm", "az-tdx-vtpm"])
+def test_a_key_stops_when_all_measurements_are_revoked(world, kind):
+    decide(world, "reference-values", {"max_evidence_age": 600, kind: clouds.reference_body()[kind]})
+    decide(world, "inventory", composite.inventory_body())
+    assert world.status()["key-1"].works
+    value = world.nodes["ch-1"].bulletins.get(REFERENCE_VALUES).value
+    decide(
+        world,
+        "revocations",
+        {"revoked": entries("measurement", [f"{k}:{m}" for k, _, m in value.measurements()]), "lifted": []},
+    )
+    assert not world.status()["key-1"].works

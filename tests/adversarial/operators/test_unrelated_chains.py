@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,6 +12,7 @@ from keyquorum.data.small.epochs import Epochs
 from keyquorum_core.changes.owners import CipherValue
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
+from keyquorum_custodian.trust.data_notices import dependents
 from tests.adversarial.operators.test_undecided_transfers import client
 from tests.adversarial.owners import test_transfers
 from tests.adversarial.owners.test_unwanted_transfers import session_of
@@ -158,3 +160,46 @@ def test_a_grantee_refuses_the_giver_as_signer_of_the_heirs_data(scene):
     session = client(scene.committee, list(scene.committee.ids))._session
     asyncio.run(require_owners_header(session, real))
     refused(Reason.UNKNOWN_OWNER, asyncio.run, require_owners_header(session, false))
+
+
+def epochs_of(scene, keys, monkeypatch):
+    records = [
+        SimpleNamespace(epoch=2, created_at=0, state="active"),
+        SimpleNamespace(epoch=1, created_at=0, state="retired"),
+    ]
+    monkeypatch.setattr("keyquorum.data.small.epochs.all_epochs", AsyncMock(return_value=records))
+    session = session_of(scene, keys, scene.header)
+    session.certified, session.profile.cluster = AsyncMock(), "demo"
+    return Epochs(session, SimpleNamespace(owner="dora", key_id="key-3", name="secrets"), keys.identity.public)
+
+
+def held(scene):
+    return [bool(dependents(n.keystore, "key-3", 1)) for n in scene.committee.nodes.values()]
+
+
+@pytest.mark.parametrize("delayed", [False, True])
+def test_an_allowed_epoch_is_kept_whenever_the_transfer_ends(scene, monkeypatch, delayed):
+    first, heir = doras(scene, 2)
+    scene.joins(first)
+    scene.generate("key-3")
+    old = epochs_of(scene, first, monkeypatch)
+    asyncio.run(old.keep(1))
+    assert all(held(scene))
+    scene.passes(5)
+    asyncio.run(old.set_oldest(2))
+    scene.passes(5)
+    assert asyncio.run(old.release()) == (1,)
+    scene.passes(PERIOD)
+    enter(scene.committee, *scene.offers())
+    assert not any(held(scene))
+    words = kept_back(scene, first, heir)
+    if not delayed:
+        enter(scene.committee, *words)
+    scene.joins(heir)
+    new = epochs_of(scene, heir, monkeypatch)
+    asyncio.run(new.set_oldest(1))
+    if delayed:
+        enter(scene.committee, *words)
+    assert scene.node.control.is_retired(first.identity.public)
+    assert slots(scene, heir) == "ok"
+    assert all(held(scene))

@@ -177,7 +177,11 @@ class Epochs:
     async def _keep_from(self, report: Report, epoch: int) -> None:
         state = await self.state()
         allowed = [each for each in state.epochs if each.epoch >= epoch and each.state != "destroyed"]
-        used = await self._notices(await self._holders(), [each.epoch for each in allowed])
+        numbers = [each.epoch for each in allowed]
+        used = set(await self._notices(await self._holders(), numbers))
+        # The coordinator could delay the transfer from an identity that has released an epoch.
+        marks = await self._stated([releasing(self._scope.key_id, each, self._file) for each in numbers])
+        used.update(number for number, mark in zip(numbers, marks, strict=True) if mark.digest)
         for each in allowed:
             # The coordinator could withhold a release. It no longer counts after a later registration.
             may_be_released = each.epoch < state.epoch
