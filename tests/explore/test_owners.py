@@ -76,7 +76,7 @@ DEFENCES = {
         81, walk_givers, "of_any_heir=True))", "of_any_heir=True))[:1]", "grant transfer transfer remove"
     ),
     "a thief's rights stop": (2, Control.require_signature, "step.by_operators", "False", "grant transfer"),
-    "a member lists no grant": (0, DataSetValue.effect, "if self.grants ", "if False ", "team grant member_signs"),
+    "a member lists no grant": (0, DataSetValue.effect, "self.grants and", "False and", "team grant member_signs"),
 }  # fmt: skip
 
 

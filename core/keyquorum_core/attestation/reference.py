@@ -14,31 +14,16 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from keyquorum_core.attestation.evidence_type import load_type
-from keyquorum_core.attestation.roles import Roles
+from keyquorum_core.attestation.roles import AcceptedImage, Roles
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 
-__all__ = ["REFERENCE_VALUES", "AcceptedImage", "ReferenceValues"]
+__all__ = ["REFERENCE_VALUES", "ReferenceValues"]
 
 _WHAT = "reference values"
 _MAX_EVIDENCE_AGE = 7 * 24 * 3600
-_NEVER = 1 << 53
-
-
-@dataclass(frozen=True, slots=True)
-class AcceptedImage:
-    """An image that can get a key before the unix second ``ends_at``. ``measurement`` is hex, or empty if unknown."""
-
-    type: str
-    name: str
-    roles: Roles
-    measurement: str
-    ends_at: int
-
-    def has_role(self, role: str) -> bool:
-        return self.roles is None or role in self.roles
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +39,6 @@ class ReferenceValues:
     """By type of evidence, as :meth:`EvidenceType.read_section` returns them."""
     grace_periods: tuple[tuple[str, int], ...] = ()
     """Everything that is accepted only ``until`` a second, in words, with that second."""
-    accepted_images: tuple[AcceptedImage, ...] = ()
-    """As :meth:`images`, with measurements and ends."""
     only_simulated: frozenset[str] = frozenset()
     """The types whose sections name no root of their vendor, so that only simulated hardware can pass."""
 
@@ -86,6 +69,11 @@ class ReferenceValues:
         for kind, section in self.sections.items():
             for name, roles in load_type(kind).images(section):
                 yield kind, name, roles
+
+    def accepted_images(self) -> Iterator[AcceptedImage]:
+        """As :meth:`images`, with measurements and ends."""
+        for kind, section in self.sections.items():
+            yield from load_type(kind).accepted_images(section)
 
     def measurements(self) -> Iterator[tuple[str, str, str]]:
         """Type, name and measurement (hex) of each image that revocations can name."""
@@ -124,10 +112,9 @@ class ReferenceValues:
                 actual="none",
             )
         periods = tuple(each for kind in sections for each in _grace_periods(kind, bulletin.body[kind]))
-        images = tuple(each for kind in sections for each in _images(kind, sections[kind], bulletin.body[kind]))
         simulated = frozenset(kind for kind in sections if _lacks_roots(bulletin.body[kind]))
         accepted = MappingProxyType(sections)
-        return cls(bulletin.version, bulletin.digest, max_evidence_age, accepted, periods, images, simulated)
+        return cls(bulletin.version, bulletin.digest, max_evidence_age, accepted, periods, simulated)
 
 
 def _lacks_roots(section: object) -> bool:
@@ -135,18 +122,6 @@ def _lacks_roots(section: object) -> bool:
     if not isinstance(section, Mapping):
         return False
     return ("development_roots" in section and not section.get("roots")) or any(map(_lacks_roots, section.values()))
-
-
-def _images(kind: str, section: Any, body: Any) -> Iterator[AcceptedImage]:
-    """Every type of evidence that names images calls their list ``images``. ``section`` was read from ``body``."""
-    # A cloud's section has the chip's inside. Any of its images can run with any image of the virtual TPM.
-    chip = body.get("sev-snp") or body.get("tdx")
-    listed = (each for each in (chip or body).get("images", ()) if isinstance(each, Mapping))
-    ends = {each["name"]: each["until"] + 1 for each in listed if "until" in each}
-    measured = dict(load_type(kind).measurements(section))
-    for name, roles in load_type(kind).images(section):
-        for each in measured if chip else (name,):
-            yield AcceptedImage(kind, name, roles, measured.get(each, b"").hex(), ends.get(each, _NEVER))
 
 
 def _grace_periods(where: str, value: object) -> Iterator[tuple[str, int]]:

@@ -7,12 +7,13 @@ image that operators accepted for a service must not get the keys of jobs.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from keyquorum_core.attestation.formats.reference_members import bad, unique
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = ["AGENT", "ROLES", "WORKER", "Roles", "common_roles", "read_roles"]
+__all__ = ["AGENT", "ROLES", "WORKER", "AcceptedImage", "Roles", "common_roles", "end_of", "read_roles"]
 
 WORKER: Final = "worker"
 AGENT: Final = "agent"
@@ -39,3 +40,24 @@ def common_roles(stated: Iterable[Roles]) -> Roles:
     if not limits:
         return None
     return ROLES.intersection(*limits)
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedImage:
+    """An image that can get a key before the unix second ``ends_at``. ``measurement`` is hex, or empty if unknown."""
+
+    type: str
+    name: str
+    roles: Roles
+    measurement: str
+    ends_at: int
+    paravisor: str = ""
+    """The name of the image below it, on a cloud that has one. A service's register ``image`` has that name."""
+
+    def has_role(self, role: str) -> bool:
+        return self.roles is None or role in self.roles
+
+
+def end_of(until: int | None) -> int:
+    """The first second after a grace period. Without one, a second that never comes."""
+    return 1 << 53 if until is None else until + 1

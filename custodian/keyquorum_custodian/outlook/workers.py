@@ -11,8 +11,8 @@ from operator import attrgetter
 from typing import Final
 
 from keyquorum_core.attestation.inventory import INVENTORY, HardwareId, Machine
-from keyquorum_core.attestation.reference import REFERENCE_VALUES, AcceptedImage, ReferenceValues
-from keyquorum_core.attestation.roles import AGENT, WORKER
+from keyquorum_core.attestation.reference import REFERENCE_VALUES, ReferenceValues
+from keyquorum_core.attestation.roles import AGENT, WORKER, AcceptedImage
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.policy.facts import NEVER_INSPECTED, WorkerFacts
@@ -200,7 +200,8 @@ def _stays(machine: Machine, later: Machine | None) -> bool:
 def _common_images(references: Sequence[ReferenceValues]) -> list[AcceptedImage]:
     """The images that all these reference values accept, each until its first end."""
     ends = [
-        {replace(each, ends_at=0): each.ends_at for each in sorted(one.accepted_images, key=_END)} for one in references
+        {replace(each, ends_at=0): each.ends_at for each in sorted(one.accepted_images(), key=_END)}
+        for one in references
     ]
     return [
         replace(image, ends_at=min(each[image] for each in ends))
@@ -217,6 +218,6 @@ def _runs_on(image: AcceptedImage, hardware: str) -> bool:
 
 def _is_named(image: AcceptedImage, registers: Mapping[str, str]) -> bool:
     """Whether a machine with this image could have these registers."""
-    values = {"image": image.name, "measurement": image.measurement, "mrtd": image.measurement}
+    values = {"image": image.paravisor or image.name, "measurement": image.measurement, "mrtd": image.measurement}
     own = {name.partition(".")[2]: value for name, value in registers.items() if name.partition(".")[0] == image.type}
     return bool(own) and all(values[name] == value for name, value in own.items() if values.get(name))

@@ -2,12 +2,14 @@
 
 import pytest
 
+from keyquorum.jobs.services.folder import _warn_of_any_guest
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.job.service import Service
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support import vendor
 from tests.support.scenes import changes, outlook
-from tests.support.vendors import clouds, composite
+from tests.support.vendors import azure, clouds, composite
 
 
 @pytest.fixture
@@ -148,7 +150,7 @@ def test_a_service_stops_with_the_first_of_its_images(world, monkeypatch, pcr):
 def test_the_status_knows_each_measurement_that_can_be_revoked(world):
     decide(world, "reference-values", composite.reference_body())
     value = world.nodes["ch-1"].bulletins.get(REFERENCE_VALUES).value
-    assert not set(value.measurements()) - {(e.type, e.name, e.measurement) for e in value.accepted_images}
+    assert not set(value.measurements()) - {(e.type, e.name, e.measurement) for e in value.accepted_images()}
 
 
 @pytest.mark.parametrize("kind", ["sev-snp", "tdx", "nitro-tpm", "az-snp-vtpm", "az-tdx-vtpm"])
@@ -163,3 +165,82 @@ def test_a_key_stops_when_all_measurements_are_revoked(world, kind):
         {"revoked": entries("measurement", [f"{k}:{m}" for k, _, m in value.measurements()]), "lifted": []},
     )
     assert not world.status()["key-1"].works
+
+
+def azure_service(world, monkeypatch, kind, machine):
+    real = composite.EvidenceDocument
+
+    def document(**k):
+        asked = composite.challenge({n.custodian: n.nonce for n in k["nonces"]})
+        data = composite.report_data(k["hpke_key"], k["signing_key"], asked, composite.gpu_digest([]))
+        return real(**k | {"items": (azure.item(kind, data),)})
+
+    monkeypatch.setattr(composite, "EvidenceDocument", document)
+    return service(world, monkeypatch, [kind], machine)
+
+
+@pytest.mark.parametrize("how", ["role", "until", "revoked", "renamed"])
+def test_a_service_stops_with_its_paravisor(world, monkeypatch, how):
+    kind = azure.SNP
+    body = {"max_evidence_age": 600, kind: clouds.reference_body()[kind]}
+    decide(world, "reference-values", body)
+    decide(world, "inventory", composite.inventory_body())
+    thing = azure_service(world, monkeypatch, kind, {f"{kind}.image": "worker"})
+    image = body[kind]["sev-snp"]["images"][0]
+    if how == "role":
+        image["roles"] = ["worker"]
+    if how == "until":
+        image["until"] = int(world.clock()) - 5
+    if how == "renamed":
+        image["name"] = "other"
+    decide(world, "reference-values", body)
+    if how == "revoked":
+        decide(
+            world, "revocations", {"revoked": entries("measurement", [f"{kind}:{image['measurement']}"]), "lifted": []}
+        )
+    agree(world, thing)
+
+
+@pytest.mark.parametrize("name", ["guest", "worker"])
+def test_status_and_gate_read_an_azure_image_alike(world, monkeypatch, name):
+    kind = azure.SNP
+    body = {"max_evidence_age": 600, kind: clouds.reference_body()[kind]}
+    index, value = next(iter(azure.BOOT_PCRS.items()))
+    body[kind]["tpm2"]["images"] = [{"name": "guest", "pcrs": {str(index): value.hex()}}]
+    decide(world, "reference-values", body)
+    decide(world, "inventory", composite.inventory_body())
+    azure_service(world, monkeypatch, kind, {f"{kind}.pcr{index}": value.hex()})
+    monkeypatch.setattr(outlook, "Service", lambda **k: Service(**k | {"machines": ({f"{kind}.image": name},)}))
+    thing = world.add_service()
+    served, works = len(world.attempt(thing)), world.status()[thing.subject.id].works
+    assert (served, works) in ((3, True), (0, False))
+
+
+@pytest.mark.parametrize("name", ["", "worker"])
+def test_a_guest_ends_with_the_grace_period_of_its_pcr(world, monkeypatch, name):
+    kind = azure.SNP
+    body = {"max_evidence_age": 600, kind: clouds.reference_body()[kind]}
+    index, value = next(iter(azure.BOOT_PCRS.items()))
+    tpm = body[kind]["tpm2"]
+    tpm["images"] = [
+        {"name": name or "guest", "roles": ["agent"], "pcrs": {str(index): value.hex()}},
+        {"name": "jobs", "roles": ["worker"], "pcrs": {str(index): "ab" * 32}},
+    ]
+    end = int(world.clock()) + 900
+    tpm["pcrs"][str(index)] = ["ab" * 32]
+    tpm["grace"] = [{"pcr": index, "value": value.hex(), "until": end}]
+    decide(world, "reference-values", body)
+    decide(world, "inventory", composite.inventory_body())
+    thing = azure_service(
+        world, monkeypatch, kind, {f"{kind}.image": name} if name else {f"{kind}.measurement": vendor.MEASUREMENT.hex()}
+    )
+    world.wait(end + 60)
+    agree(world, thing)
+
+
+@pytest.mark.parametrize(
+    ("register", "warns"), [("az-snp-vtpm.image", True), ("az-snp-vtpm.pcr4", False), ("tdx.image", False)]
+)
+def test_an_owner_is_warned_of_a_machine_that_names_no_guest(caplog, register, warns):
+    _warn_of_any_guest([{register: ""}])
+    assert ("any accepted guest" in caplog.text) == warns

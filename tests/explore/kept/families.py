@@ -173,12 +173,12 @@ def _unlisted_grants() -> Family:
         "push": Act(_data("d1")),
         "push another": Act(_data("d2"), "early late"),
         "grant": Act(_data("d1", "01"), "early"),
-        "grant later": Act(_data("d1", "02", issued_at=NOW + 2), "early late"),
+        "grant later": Act(_data("d1", "02", issued_at=NOW + 5000), "early late"),
         "a custodian's list": Act(
             signed(revocation_lists.KIND, write_members(revoked), revoked.topic, "ch-1"), "early"
         ),
     }
-    early, late = _grant("00", "d1", listed=False), _grant("09", "d1", listed=False, issued_at=NOW + 1)
+    early, late = _grant("00", "d1", listed=False), _grant("09", "d1", listed=False, issued_at=NOW + 4000)
     return Family((), acts, {"early": early, "late": late}, "early late")
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import os
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -47,6 +49,7 @@ def read_service(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
         raise MalformedError(error.reason, message, expected=error.expected, actual=error.actual) from None
     own: dict[str, Any] = {name: fields.raw(name) for name in _OWN if name in fields}
     machines = tuple(map(_machine, fields.list("machines", min_items=1, max_items=16)))
+    _warn_of_any_guest(machines)
     service = Service(name=fields.text("name"), machines=machines, secrets=tuple(sorted(settings.secrets)), **own)
     data = fields.texts("data", max_items=8) if "data" in fields else ()
     gpus = fields.integer("gpus", 0, 64) if "gpus" in fields else 0
@@ -92,3 +95,12 @@ def _machine(table: object) -> dict[str, Any]:
     """TOML reads ``tpm2.pcr9`` as a table in a table."""
     kinds = Fields(table, f"{SERVICE_FILE}: [[machines]]")
     return {f"{kind}.{name}": value for kind in kinds.names() for name, value in kinds.object(kind).rest().items()}
+
+
+def _warn_of_any_guest(machines: Iterable[Iterable[str]]) -> None:
+    for registers in machines:
+        on_azure = [each for each in registers if each.startswith("az-")]
+        if on_azure and not any(".pcr" in each for each in on_azure):
+            logging.getLogger("keyquorum").warning(
+                "warning: on Azure, only PCRs name the guest. Without them, any accepted guest can run this service"
+            )

@@ -46,6 +46,9 @@ class _Nitro(EvidenceType[NitroReferenceValues]):
     def images(self, section: NitroReferenceValues) -> list[tuple[str, Roles]]:
         return [(each.name, each.roles) for each in section.images]
 
+    def image_ends(self, section: NitroReferenceValues) -> dict[str, int | None]:
+        return {each.name: each.until for each in section.images}
+
     def measurements(self, section: NitroReferenceValues) -> list[tuple[str, bytes]]:
         return [(each.name, each.pcrs[pcr]) for each in section.images if (pcr := 4 if section.tpm else 0) in each.pcrs]
 

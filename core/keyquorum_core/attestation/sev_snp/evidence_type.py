@@ -49,6 +49,9 @@ class _SevSnp(EvidenceType[SnpReferenceValues]):
     def images(self, section: SnpReferenceValues) -> list[tuple[str, Roles]]:
         return [(each.name, each.roles) for each in section.images]
 
+    def image_ends(self, section: SnpReferenceValues) -> dict[str, int | None]:
+        return {each.name: each.until for each in section.images}
+
     def measurements(self, section: SnpReferenceValues) -> list[tuple[str, bytes]]:
         return [(each.name, each.measurement) for each in section.images]
 

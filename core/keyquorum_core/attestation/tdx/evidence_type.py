@@ -46,6 +46,9 @@ class _Tdx(EvidenceType[TdxReferenceValues]):
     def images(self, section: TdxReferenceValues) -> list[tuple[str, Roles]]:
         return [(each.name, each.roles) for each in section.images]
 
+    def image_ends(self, section: TdxReferenceValues) -> dict[str, int | None]:
+        return {each.name: each.until for each in section.images}
+
     def measurements(self, section: TdxReferenceValues) -> list[tuple[str, bytes]]:
         return [(each.name, each.mrtd) for each in section.images]
 

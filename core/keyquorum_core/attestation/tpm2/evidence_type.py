@@ -42,6 +42,9 @@ class _Tpm2(EvidenceType[Tpm2ReferenceValues]):
     def images(self, section: Tpm2ReferenceValues) -> list[tuple[str, Roles]]:
         return [(each.name, each.roles) for each in section.images] or [("", None)]
 
+    def image_ends(self, section: Tpm2ReferenceValues) -> dict[str, int | None]:
+        return section.image_ends()
+
     def measurements(self, section: Tpm2ReferenceValues) -> list[tuple[str, bytes]]:
         return []
 

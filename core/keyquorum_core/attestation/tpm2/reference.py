@@ -49,6 +49,13 @@ class Tpm2ReferenceValues:
     images: tuple[Tpm2Image, ...] = ()
     """If there are any, a quote must also match one of them."""
 
+    def image_ends(self) -> dict[str, Until]:
+        """By name. An image ends with the first grace period of its PCRs."""
+        return {
+            each.name: min(filter(None, (self.pcrs[index][value] for index, value in each.pcrs.items())), default=None)
+            for each in self.images
+        }
+
     @classmethod
     def parse(cls, value: object) -> Tpm2ReferenceValues:
         """Read the section from parsed JSON.
