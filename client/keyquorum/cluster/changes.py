@@ -30,7 +30,7 @@ from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
-__all__ = ["Changes", "Reading"]
+__all__ = ["Changes", "Reading", "warn_of_undecided"]
 
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
@@ -281,6 +281,19 @@ def _count_only_after(statements: Statements, digest: str) -> None:
         if digest not in each.decided:
             del statements.current[name]
             statements.problems[name] = "it does not state the command's change as decided"
+
+
+def warn_of_undecided(statements: Statements, topics: Iterable[Topic], what: str) -> None:
+    """For a command that shows the newest changes of these topics. The coordinator could have them only in a fork."""
+
+    def is_certain(topic: Topic) -> bool:
+        tag, newest = topic.tag, statements.newest(topic).digest
+        if not statements.problems and all(each.topic(tag).newest == newest for each in statements.valid.values()):
+            return True
+        return bool(statements.reached(lambda each: each.topic(tag).decided == newest))
+
+    if not all(map(is_certain, topics)):
+        _LOG.warning("warning: %s is not decided yet, and may never take effect. Repeat the command that made it", what)
 
 
 def _warn_of_left_out(statements: Statements, topics: Sequence[Topic]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import Changes, warn_of_undecided
 from keyquorum.cluster.heirs import earlier_by_chain
 from keyquorum.cluster.held_epochs import all_epochs
 from keyquorum.cluster.report import Needs, Report
@@ -91,7 +91,9 @@ class Epochs:
         found: list[Stated] = []
         for first in range(0, len(topics), MAX_ASKED):
             some = topics[first : first + MAX_ASKED]
-            found += map((await self._changes.read(some)).statements.newest, some)
+            statements = (await self._changes.read(some)).statements
+            warn_of_undecided(statements, some, f"a change to the kept epochs of {self._scope.name}")
+            found += map(statements.newest, some)
         return found
 
     async def _releases(self, epochs: Sequence[int]) -> dict[int, int]:
@@ -136,6 +138,7 @@ class Epochs:
         """The limit in the newest change, and in the decided one."""
         topics = [cipher_topic(each, self._scope.owner, self._scope.key_id, self._scope.name) for each in holders]
         statements = (await self._changes.read(topics)).statements
+        warn_of_undecided(statements, topics, f"the oldest epoch of {self._scope.name}")
         reads = statements.latest, statements.decided
         return [int(next((each.means for each in map(read, topics) if each.means), 1)) for read in reads]
 

@@ -89,9 +89,13 @@ class TeamMethods:
         def state(each: Delegation) -> str:
             if self._session.clock() >= each.not_after:
                 return "ended"
+            if newest.find(each.name) != each:
+                return "ending"
             return "active" if decided.find(each.name) == each else "pending"
 
-        return tuple(record_of(newest.owner, newest.identity, each, state(each)) for each in newest.delegations)
+        # The coordinator could have a removal only in a fork.
+        shown = *newest.delegations, *(each for each in decided.delegations if state(each) == "ending")
+        return tuple(record_of(newest.owner, newest.identity, each, state(each)) for each in shown)
 
     async def _listing(self, *, changing: bool) -> Listing:
         listing, owner = await Listing.of(self._session), await self._session.unlocked("owner")

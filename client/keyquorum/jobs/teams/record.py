@@ -16,7 +16,8 @@ class DelegationRecord:
     """What a person (``fingerprint``) or workloads (``issuer``, ``claims``) may do for ``owner``.
 
     ``state`` is ``active``, ``pending`` until the ledger has decided it, or ``ended`` from ``not_after`` (unix seconds)
-    on. Empty limits allow all. ``ledger_name`` is the ``delegate_sha256`` in the leaves of its releases.
+    on. It is ``ending``, and may still work, until its removal or replacement is decided. Empty limits allow all.
+    ``ledger_name`` is the ``delegate_sha256`` in the leaves of its releases.
     """
 
     owner: str

@@ -1,0 +1,75 @@
+"""A command that only reads shows no restriction as final while it may exist only in a fork."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.cluster.changes import Changes
+from keyquorum.data.small.epochs import Epochs
+from keyquorum.jobs.teams.methods import TeamMethods
+from keyquorum_core.errors import KeyquorumError
+from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
+from tests.adversarial.owners.test_delegates import own
+from tests.support.scenes.transitions import DAY, add_witness, enter_offers, next_roster, vouch
+
+__all__ = ["own"]
+run = asyncio.run
+
+
+class Liar(Coordinator):
+    _after = ""
+    read = Changes.read  # the real one, with its warnings
+
+    def session(self, keys):
+        made = self.listing(keys)._session
+        made.changes, made.unlocked = lambda *_: self, AsyncMock(return_value=keys)
+        return made
+
+
+def witnessed(own):
+    committee = own.committee
+    next_roster(committee, witnesses=(add_witness(committee),))
+    vouch(committee, keys=["w1"])
+    enter_offers(committee, *committee.ids)
+    vouch(committee, keys=["w1"])
+    own.node = committee.nodes["ch-1"]
+    return committee, Liar(committee)
+
+
+def fork(committee, liar):
+    """The second (honest) and third (corrupt) custodian see a fork. The witness never does."""
+    main, liar.names = committee.ledger, list(committee.ids[1:])
+    committee.ledger = main.fork(main.size)
+
+
+def test_a_removed_member_is_shown_as_ending(own):
+    committee, liar = witnessed(own)
+    own.delegate(replace(own.person(), not_after=int(committee.clock()) + 90 * DAY))
+    fork(committee, liar)
+    team = TeamMethods(liar.session(own.hospital), None)
+    with pytest.raises(KeyquorumError):
+        run(team.team_remove("alice"))
+    assert [(each.name, each.state) for each in run(team.team())] == [("alice", "ending")]
+
+
+def test_an_oldest_epoch_comes_with_a_warning(own, monkeypatch, caplog):
+    committee, liar = witnessed(own)
+    records = [
+        SimpleNamespace(epoch=2, created_at=0, state="active"),
+        SimpleNamespace(epoch=1, created_at=0, state="retired"),
+    ]
+    monkeypatch.setattr("keyquorum.data.small.epochs.all_epochs", AsyncMock(return_value=records))
+    fork(committee, liar)
+    epochs = Epochs(
+        liar.session(own.hospital),
+        SimpleNamespace(owner="hospital", key_id="key-1", name="secrets"),
+        own.hospital.identity.public,
+    )
+    with pytest.raises(KeyquorumError):
+        run(epochs.set_oldest(2))
+    caplog.clear()
+    assert run(epochs.state()).oldest == 2
+    assert "the oldest epoch of secrets is not decided" in caplog.text
