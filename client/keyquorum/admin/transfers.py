@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum.admin.operators.subjects import claimed_owners, identity_with, stated_owners, typed, unverified
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import Changes, warn_of_undecided
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.report import Needs, Report
@@ -242,6 +242,9 @@ class TransferMethods:
         except RefusedError:
             if needed:
                 raise
+            # The coordinator could have a revocation or removal only in a fork.
+            if statements.problems or any(each.owner_fingerprint for each in statements.valid.values()):
+                _LOG.warning("warning: not all custodians confirm that %s has no identity. It may still work", name)
             return ""
 
     async def _heir(self, name: str, file: str | os.PathLike[str] | None) -> str:
@@ -346,6 +349,7 @@ class TransferMethods:
             earliest = -statements.reached(lambda each: -(each.waiting.get(digest) or LAST_SECOND))
         if not statements.reached(lambda each: digest in each.decided):
             _LOG.warning("warning: the last change to the transfers of %s is not decided yet", value.owner)
+        warn_of_undecided(statements, [mark, acceptance_topic(digest)], f"a step in the transfer of {value.owner}")
         facts = value.owner, fingerprint, value.heir, value.heir_fingerprint, value.by_operators
         accepted = bool(statements.newest(acceptance_topic(digest)).digest)
         earliest = earliest if earliest < LAST_SECOND else 0

@@ -131,11 +131,13 @@ class NameKeys:
         return 0 if signed is None else signed.index
 
     def _is_recovered(self, name: str, made: int, user: str) -> bool:
-        """Whether the operators have transferred the name after this leaf, in a chain that leads to ``user``."""
+        """Whether the operators have transferred the name after this leaf, in a decided chain to ``user``."""
+        chains = (steps_from(each.means, self._changes.decided) for each in self._changes.all_of(transferred(name)))
         return any(
             step.by_operators and step.owner == name and mark.index > made
-            for chain in self._changes.all_of(transferred(name))
-            for step, mark in self._control.steps_between(chain.means, user)
+            for steps in chains
+            if steps and steps[-1][0].heir_fingerprint == user
+            for step, mark in steps
         )
 
 

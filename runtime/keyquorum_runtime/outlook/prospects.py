@@ -461,6 +461,9 @@ class _Combination:
         state = self._state(said, rules)
         if obstacle.refusal and state in ("works", "unknown"):
             state, cause, next_step = "fails", obstacle.refusal, obstacle.next_step
+        # The coordinator could show a revocation to this quorum only in a fork.
+        if state == "ended" and (others := [name for name, each in said.items() if not each.intended]):
+            next_step = f"Not confirmed by {', '.join(others)}, so repeat a revocation that has failed. {next_step}"
         if state != "works":
             return _Result(state, -1, -1, serving, refusals, cause, next_step, 0, "")
         survivals = [self._survival(each, serving) for each in rules]

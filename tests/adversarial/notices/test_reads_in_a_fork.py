@@ -1,6 +1,7 @@
 """A command that only reads shows no restriction as final while it may exist only in a fork."""
 
 import asyncio
+from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -8,11 +9,16 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.changes import Changes
+from keyquorum.data.meaning import require_meant
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.jobs.teams.methods import TeamMethods
+from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.errors import KeyquorumError
 from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
+from tests.adversarial.operators.test_undecided_transfers import client
 from tests.adversarial.owners.test_delegates import own
+from tests.support.scenes.changes import owners_change
+from tests.support.scenes.outlook import World
 from tests.support.scenes.transitions import DAY, add_witness, enter_offers, next_roster, vouch
 
 __all__ = ["own"]
@@ -73,3 +79,31 @@ def test_an_oldest_epoch_comes_with_a_warning(own, monkeypatch, caplog):
     caplog.clear()
     assert run(epochs.state()).oldest == 2
     assert "the oldest epoch of secrets is not decided" in caplog.text
+
+
+def test_a_revoked_owner_comes_with_a_warning(own, caplog):
+    committee, liar = witnessed(own)
+    fork(committee, liar)
+    entry = {"target": "owner", "subject": own.hospital.identity.public.fingerprint, "reason": "stolen", "at": 1}
+    run(liar.enter(own.operators_sign("revocations", {"revoked": [entry], "lifted": []})))
+    assert run(client(committee, liar.names)._fingerprint_of("hospital")) == ""
+    assert "It may still work" in caplog.text
+
+
+def test_the_status_names_who_does_not_confirm_an_end(tmp_path):
+    with closing(World(tmp_path)) as world:
+        committee, liar = witnessed(world)
+        thing, identity = world.add_grant(world.add_data()), world.hospital.identity
+        vouch(committee, keys=["w1"])
+        fork(committee, liar)
+        end = Withdrawal(owner="hospital", identity=identity.public, ends=(thing.grant.id,))
+        run(liar.enter(owners_change(committee, identity, end)))
+        assert "Not confirmed by ch-1" in world.status()[thing.subject.id].next_step
+
+
+def test_a_data_sets_name_comes_with_a_warning(own, caplog):
+    committee, liar = witnessed(own)
+    fork(committee, liar)
+    run(liar.listing(own.hospital).name(header := own.sealed(name="new")))
+    run(require_meant(liar.session(own.hospital), header))
+    assert "the last change of hospital/new is not decided" in caplog.text
