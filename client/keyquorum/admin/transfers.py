@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum.admin.operators.subjects import claimed_owners, identity_with, stated_owners, typed, unverified
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.changes import Changes, warn_of_undecided
+from keyquorum.cluster.changes import Changes, is_certain, warn_of_doubted_owner, warn_of_undecided
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.report import Needs, Report
@@ -21,6 +21,7 @@ from keyquorum.cluster.session import Session
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import PATIENCE
+from keyquorum_core.changes.standing import revoked
 from keyquorum_core.changes.transfers import (
     Acceptance,
     Step,
@@ -242,9 +243,7 @@ class TransferMethods:
         except RefusedError:
             if needed:
                 raise
-            # The coordinator could have a revocation or removal only in a fork.
-            if statements.problems or any(each.owner_fingerprint for each in statements.valid.values()):
-                _LOG.warning("warning: not all custodians confirm that %s has no identity. It may still work", name)
+            warn_of_doubted_owner(statements, name)
             return ""
 
     async def _heir(self, name: str, file: str | os.PathLike[str] | None) -> str:
@@ -339,7 +338,8 @@ class TransferMethods:
             Transfer.read(peek_bulletin(reading.content(reading.statements.newest(topic)))),
             waiting.topic(digest),
         )
-        statements = (await changes.ask([mark, acceptance_topic(digest)], [digest])).statements
+        stops = [mark, *map(revoked, value.names)]
+        statements = (await changes.ask([*stops, acceptance_topic(digest)], [digest])).statements
         state, earliest, ending = "cancelled", 0, False
         if statements.newest(mark).means == waiting.OVER:
             ending = statements.decided(mark).means != waiting.OVER
@@ -347,9 +347,12 @@ class TransferMethods:
         elif statements.agreed("whether the transfer waits", lambda each: digest in each.waiting):
             state = "waiting"
             earliest = -statements.reached(lambda each: -(each.waiting.get(digest) or LAST_SECOND))
+        # The coordinator could hide a transfer with a revocation that only a fork has.
+        elif value.heir and not all(is_certain(statements, each) for each in stops):
+            state = "waiting"
         if not statements.reached(lambda each: digest in each.decided):
             _LOG.warning("warning: the last change to the transfers of %s is not decided yet", value.owner)
-        warn_of_undecided(statements, [mark, acceptance_topic(digest)], f"a step in the transfer of {value.owner}")
+        warn_of_undecided(statements, [*stops, acceptance_topic(digest)], f"a step in the transfer of {value.owner}")
         facts = value.owner, fingerprint, value.heir, value.heir_fingerprint, value.by_operators
         accepted = bool(statements.newest(acceptance_topic(digest)).digest)
         earliest = earliest if earliest < LAST_SECOND else 0

@@ -30,7 +30,7 @@ from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
-__all__ = ["Changes", "Reading", "warn_of_undecided"]
+__all__ = ["Changes", "Reading", "is_certain", "warn_of_doubted_owner", "warn_of_undecided"]
 
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
@@ -283,16 +283,23 @@ def _count_only_after(statements: Statements, digest: str) -> None:
             statements.problems[name] = "it does not state the command's change as decided"
 
 
+def is_certain(statements: Statements, topic: Topic) -> bool:
+    """Whether the topic's newest change is decided, or at every custodian. Otherwise only a fork may have it."""
+    tag, newest = topic.tag, statements.newest(topic).digest
+    if not statements.problems and all(each.topic(tag).newest == newest for each in statements.valid.values()):
+        return True
+    return bool(statements.reached(lambda each: each.topic(tag).decided == newest))
+
+
+def warn_of_doubted_owner(statements: Statements, name: str) -> None:
+    """For a name without an identity at a quorum. Only a fork may have its revocation or removal."""
+    if statements.problems or any(each.owner_fingerprint for each in statements.valid.values()):
+        _LOG.warning("warning: not all custodians confirm that %s has no identity. It may still work", name)
+
+
 def warn_of_undecided(statements: Statements, topics: Iterable[Topic], what: str) -> None:
-    """For a command that shows the newest changes of these topics. The coordinator could have them only in a fork."""
-
-    def is_certain(topic: Topic) -> bool:
-        tag, newest = topic.tag, statements.newest(topic).digest
-        if not statements.problems and all(each.topic(tag).newest == newest for each in statements.valid.values()):
-            return True
-        return bool(statements.reached(lambda each: each.topic(tag).decided == newest))
-
-    if not all(map(is_certain, topics)):
+    """For a command that shows the newest changes of these topics."""
+    if not all(is_certain(statements, each) for each in topics):
         _LOG.warning("warning: %s is not decided yet, and may never take effect. Repeat the command that made it", what)
 
 

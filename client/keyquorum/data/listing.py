@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, Self, TypeVar
 
-from keyquorum.cluster.changes import Changes, Reading
+from keyquorum.cluster.changes import Changes, Reading, is_certain
 from keyquorum.cluster.heirs import earlier_identities, givers, is_own, steps_from
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
@@ -202,7 +202,7 @@ class Listing:
         return report.decided, (*ending, *outdated)
 
     async def grants_to(self, data: str, to: str) -> list[ListedGrant]:
-        """The grants to this owner that have not ended, of the data set with this name or digest."""
+        """The grants to this owner that may not have ended, of the data set with this name or digest."""
         found = list[ListedGrant]()
         for identity in (self._owner.owner_identity, *await self._inherited()):
             topic = Topic(DataSetValue.KIND, data, identity)
@@ -211,10 +211,18 @@ class Listing:
                 if (listing := await data_set_in(self._changes, granted(identity, data, to))) is None:
                     continue
                 topic = listing.topic
-            value = await data_set_in(self._changes, topic)
-            if listed := [each for each in self._in_date(value.grants if value else ()) if each.to == to]:
-                marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
-                found += [each for each in listed if not marks.newest(ended(identity, each.id)).digest]
+            reading = await self._changes.read([topic], contents=True)
+            stated = [reading.statements.newest(topic)]
+            if not is_certain(reading.statements, topic):
+                stated.append(reading.statements.decided(topic))
+            grants = [
+                grant for each in stated if each.digest for grant in DataSetValue.of(reading.content(each)).grants
+            ]
+            if listed := {ended(identity, each.id): each for each in self._in_date(grants) if each.to == to}:
+                marks = (await self._changes.read(listed)).statements
+                found += [
+                    each for end, each in listed.items() if not (marks.newest(end).digest and is_certain(marks, end))
+                ]
         return found
 
     async def end(self, report: Report, ids: Iterable[str], what: str) -> None:

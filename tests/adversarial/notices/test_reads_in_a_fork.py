@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.changes import Changes
+from keyquorum.data.listing import revocation_report
 from keyquorum.data.meaning import require_meant
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.jobs.teams.methods import TeamMethods
@@ -19,6 +20,7 @@ from tests.adversarial.operators.test_undecided_transfers import client
 from tests.adversarial.owners.test_delegates import own
 from tests.support.scenes.changes import owners_change
 from tests.support.scenes.outlook import World
+from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import DAY, add_witness, enter_offers, next_roster, vouch
 
 __all__ = ["own"]
@@ -107,3 +109,35 @@ def test_a_data_sets_name_comes_with_a_warning(own, caplog):
     run(liar.listing(own.hospital).name(header := own.sealed(name="new")))
     run(require_meant(liar.session(own.hospital), header))
     assert "the last change of hospital/new is not decided" in caplog.text
+
+
+def test_a_transfer_waits_until_the_revocation_of_its_heir_is_certain(tmp_path):
+    scene = Scene(tmp_path / "c")
+    with closing(scene.committee):
+        committee, liar = witnessed(scene)
+        scene.announce()
+        vouch(committee, keys=["w1"])
+        fork(committee, liar)
+        run(liar.enter(scene.revocation(scene.bob)))
+        methods = client(committee, liar.names)
+        assert [each.state for each in run(methods.owner("hospital")).transfers] == ["waiting"]
+        vouch(committee, keys=["w1"])
+        assert run(methods.owner("hospital")).transfers == ()
+
+
+@pytest.mark.parametrize("removes", [False, True])
+def test_a_grant_stands_against_a_refusal_until_its_end_is_certain(tmp_path, removes):
+    def end():
+        with revocation_report() as report:
+            run(listing.remove(data.header, by_name=True) if removes else listing.end(report, [grant.id], "it"))
+
+    with closing(World(tmp_path)) as world:
+        committee, liar = witnessed(world)
+        grant, listing = world.add_grant(data := world.add_data()).grant, liar.listing(world.hospital)
+        vouch(committee, keys=["w1"])
+        fork(committee, liar)
+        with pytest.raises(KeyquorumError, match="not decided"):
+            end()
+        assert [each.id for each in run(listing.grants_to("data-0", "alice"))] == [grant.id]
+        vouch(committee, keys=["w1"])
+        assert run(listing.grants_to("data-0", "alice")) == []

@@ -12,8 +12,10 @@ from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
 from keyquorum.data.notices import notice_report, notify
+from keyquorum_core.changes import waiting
 from keyquorum_core.changes.agreement import Stated
 from keyquorum_core.changes.owners import cipher_topic, kept, releasing
+from keyquorum_core.changes.standing import revoked
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -105,7 +107,9 @@ class Epochs:
         return {epoch: end for epoch, end in ends.items() if end is not None}
 
     async def _end_of(self, digest: str) -> int | None:
-        statements = (await self._changes.ask(changes=[digest])).statements
+        stops = [waiting.topic(digest), revoked(self._owner.fingerprint)]
+        statements = (await self._changes.ask(stops, [digest])).statements
+        warn_of_undecided(statements, stops, f"a step in the release of an epoch of {self._scope.name}")
         if not statements.agreed("the release of an epoch", lambda each: digest in each.waiting):
             return None
         return statements.reached(lambda each: each.waiting.get(digest, 0))
