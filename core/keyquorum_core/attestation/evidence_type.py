@@ -24,7 +24,7 @@ from keyquorum_core.attestation.formats.collateral_files import (
     reading,
 )
 from keyquorum_core.attestation.inventory import HardwareId, Inventory
-from keyquorum_core.attestation.roles import AcceptedImage, Roles, end_of
+from keyquorum_core.attestation.roles import AcceptedImage, Roles
 from keyquorum_core.attestation.tpm_counters import QuoteState
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
@@ -149,18 +149,8 @@ class EvidenceType(ABC, Generic[Section]):
         """Whether the section accepts evidence that hardware did not make."""
 
     @abstractmethod
-    def images(self, section: Section) -> list[tuple[str, Roles]]:
-        """Name and roles of each image that can get a key. The name is empty if an image has none."""
-
-    def accepted_images(self, section: Section) -> Iterator[AcceptedImage]:
-        """As :meth:`images`, with measurements and ends."""
-        measured, ends = dict(self.measurements(section)), self.image_ends(section)
-        for name, roles in self.images(section):
-            yield AcceptedImage(self.name, name, roles, measured.get(name, b"").hex(), end_of(ends.get(name)))
-
-    def image_ends(self, section: Section) -> dict[str, int | None]:
-        """The last second of each image's grace period, by name."""
-        return {}
+    def images(self, section: Section) -> list[AcceptedImage]:
+        """Each image that can get a key. The name is empty if an image has none."""
 
     @abstractmethod
     def measurements(self, section: Section) -> list[tuple[str, bytes]]:

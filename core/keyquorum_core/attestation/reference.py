@@ -66,14 +66,12 @@ class ReferenceValues:
 
     def images(self) -> Iterator[tuple[str, str, Roles]]:
         """Type, name and roles of each image that can get a key. The name is empty if a TPM's section lists none."""
-        for kind, section in self.sections.items():
-            for name, roles in load_type(kind).images(section):
-                yield kind, name, roles
+        return iter(dict.fromkeys((each.type, each.name, each.roles) for each in self.accepted_images()))
 
     def accepted_images(self) -> Iterator[AcceptedImage]:
         """As :meth:`images`, with measurements and ends."""
         for kind, section in self.sections.items():
-            yield from load_type(kind).accepted_images(section)
+            yield from load_type(kind).images(section)
 
     def measurements(self) -> Iterator[tuple[str, str, str]]:
         """Type, name and measurement (hex) of each image that revocations can name."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -28,7 +28,7 @@ from keyquorum_core.attestation.formats.collateral_files import (
     CollateralFiles,
 )
 from keyquorum_core.attestation.inventory import HardwareId
-from keyquorum_core.attestation.roles import AcceptedImage, Roles, common_roles, end_of
+from keyquorum_core.attestation.roles import AcceptedImage, common_roles, end_of
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -46,16 +46,14 @@ class _Azure(EvidenceType[AzureReferenceValues]):
     def trusts_development(self, section: AzureReferenceValues) -> bool:
         return section.trusts_development
 
-    def images(self, section: AzureReferenceValues) -> list[tuple[str, Roles]]:
-        return [(each.name, each.roles) for each in section.vtpm.images] or [("", None)]
-
-    def accepted_images(self, section: AzureReferenceValues) -> Iterator[AcceptedImage]:
+    def images(self, section: AzureReferenceValues) -> list[AcceptedImage]:
         """Any guest can run on any paravisor."""
-        measured, ends = dict(self.measurements(section)), section.vtpm.image_ends()
-        for name, own in self.images(section):
+        measured, found = dict(self.measurements(section)), []
+        for guest in section.vtpm.accepted_images(self.name):
             for below in section.hardware.images:
-                roles, end = common_roles((own, below.roles)), min(end_of(ends.get(name)), end_of(below.until))
-                yield AcceptedImage(self.name, name, roles, measured[below.name].hex(), end, below.name)
+                roles, end = common_roles((guest.roles, below.roles)), min(guest.ends_at, end_of(below.until))
+                found.append(AcceptedImage(self.name, guest.name, roles, measured[below.name].hex(), end, below.name))
+        return found
 
     def measurements(self, section: AzureReferenceValues) -> list[tuple[str, bytes]]:
         if isinstance(section.hardware, SnpReferenceValues):

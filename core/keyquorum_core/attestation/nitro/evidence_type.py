@@ -28,7 +28,7 @@ from keyquorum_core.attestation.nitro import verify as nitro
 from keyquorum_core.attestation.nitro.appraisal import appraise
 from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.attestation.nitro.reference import NitroReferenceValues
-from keyquorum_core.attestation.roles import Roles
+from keyquorum_core.attestation.roles import AcceptedImage, end_of
 from keyquorum_core.attestation.roots import (
     AWS_NITRO_ROOTS,
 )
@@ -43,11 +43,12 @@ class _Nitro(EvidenceType[NitroReferenceValues]):
     def trusts_development(self, section: NitroReferenceValues) -> bool:
         return section.trusts_development
 
-    def images(self, section: NitroReferenceValues) -> list[tuple[str, Roles]]:
-        return [(each.name, each.roles) for each in section.images]
-
-    def image_ends(self, section: NitroReferenceValues) -> dict[str, int | None]:
-        return {each.name: each.until for each in section.images}
+    def images(self, section: NitroReferenceValues) -> list[AcceptedImage]:
+        measured = dict(self.measurements(section))
+        return [
+            AcceptedImage(self.name, each.name, each.roles, measured.get(each.name, b"").hex(), end_of(each.until))
+            for each in section.images
+        ]
 
     def measurements(self, section: NitroReferenceValues) -> list[tuple[str, bytes]]:
         return [(each.name, each.pcrs[pcr]) for each in section.images if (pcr := 4 if section.tpm else 0) in each.pcrs]

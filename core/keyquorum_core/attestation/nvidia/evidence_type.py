@@ -31,7 +31,7 @@ from keyquorum_core.attestation.nvidia.endorsing import ENDORSER, device_chains,
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 from keyquorum_core.attestation.nvidia.ocsp import verify_revocation
 from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
-from keyquorum_core.attestation.roles import Roles
+from keyquorum_core.attestation.roles import AcceptedImage
 from keyquorum_core.attestation.roots import (
     NVIDIA_DEVICE_ROOTS,
     NVIDIA_RIM_ROOTS,
@@ -50,7 +50,7 @@ class _NvidiaGpus(EvidenceType[NvidiaReferenceValues]):
     def trusts_development(self, section: NvidiaReferenceValues) -> bool:
         return section.trusts_development
 
-    def images(self, section: NvidiaReferenceValues) -> list[tuple[str, Roles]]:
+    def images(self, section: NvidiaReferenceValues) -> list[AcceptedImage]:
         return []  # a GPU does not measure the software that uses it
 
     def measurements(self, section: NvidiaReferenceValues) -> list[tuple[str, bytes]]:

@@ -24,7 +24,7 @@ from keyquorum_core.attestation.formats.collateral_files import (
 )
 from keyquorum_core.attestation.identities import SHARED_HOST
 from keyquorum_core.attestation.inventory import HardwareId
-from keyquorum_core.attestation.roles import Roles
+from keyquorum_core.attestation.roles import AcceptedImage, end_of
 from keyquorum_core.attestation.roots import (
     AMD_ROOTS,
 )
@@ -46,11 +46,11 @@ class _SevSnp(EvidenceType[SnpReferenceValues]):
     def trusts_development(self, section: SnpReferenceValues) -> bool:
         return section.trusts_development
 
-    def images(self, section: SnpReferenceValues) -> list[tuple[str, Roles]]:
-        return [(each.name, each.roles) for each in section.images]
-
-    def image_ends(self, section: SnpReferenceValues) -> dict[str, int | None]:
-        return {each.name: each.until for each in section.images}
+    def images(self, section: SnpReferenceValues) -> list[AcceptedImage]:
+        return [
+            AcceptedImage(self.name, each.name, each.roles, each.measurement.hex(), end_of(each.until))
+            for each in section.images
+        ]
 
     def measurements(self, section: SnpReferenceValues) -> list[tuple[str, bytes]]:
         return [(each.name, each.measurement) for each in section.images]

@@ -23,7 +23,7 @@ from keyquorum_core.attestation.formats.collateral_files import (
     CollateralFiles,
 )
 from keyquorum_core.attestation.inventory import HardwareId
-from keyquorum_core.attestation.roles import Roles
+from keyquorum_core.attestation.roles import AcceptedImage, end_of
 from keyquorum_core.attestation.roots import (
     INTEL_ROOTS,
 )
@@ -43,11 +43,11 @@ class _Tdx(EvidenceType[TdxReferenceValues]):
     def trusts_development(self, section: TdxReferenceValues) -> bool:
         return section.trusts_development
 
-    def images(self, section: TdxReferenceValues) -> list[tuple[str, Roles]]:
-        return [(each.name, each.roles) for each in section.images]
-
-    def image_ends(self, section: TdxReferenceValues) -> dict[str, int | None]:
-        return {each.name: each.until for each in section.images}
+    def images(self, section: TdxReferenceValues) -> list[AcceptedImage]:
+        return [
+            AcceptedImage(self.name, each.name, each.roles, each.mrtd.hex(), end_of(each.until))
+            for each in section.images
+        ]
 
     def measurements(self, section: TdxReferenceValues) -> list[tuple[str, bytes]]:
         return [(each.name, each.mrtd) for each in section.images]

@@ -23,7 +23,7 @@ from keyquorum_core.attestation.formats.collateral_files import (
     CollateralFiles,
 )
 from keyquorum_core.attestation.inventory import HardwareId
-from keyquorum_core.attestation.roles import Roles
+from keyquorum_core.attestation.roles import AcceptedImage
 from keyquorum_core.attestation.tpm2.appraisal import begin, check_binding, check_enrolled, evaluate
 from keyquorum_core.attestation.tpm2.keys import read_key
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
@@ -39,11 +39,8 @@ class _Tpm2(EvidenceType[Tpm2ReferenceValues]):
     def trusts_development(self, section: Tpm2ReferenceValues) -> bool:
         return False  # there is no root: the inventory lists each TPM by its key
 
-    def images(self, section: Tpm2ReferenceValues) -> list[tuple[str, Roles]]:
-        return [(each.name, each.roles) for each in section.images] or [("", None)]
-
-    def image_ends(self, section: Tpm2ReferenceValues) -> dict[str, int | None]:
-        return section.image_ends()
+    def images(self, section: Tpm2ReferenceValues) -> list[AcceptedImage]:
+        return section.accepted_images(self.name)
 
     def measurements(self, section: Tpm2ReferenceValues) -> list[tuple[str, bytes]]:
         return []

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from types import MappingProxyType
 
 from keyquorum_core.attestation.formats.reference_members import bad, hex_values, unique
-from keyquorum_core.attestation.roles import Roles, read_roles
+from keyquorum_core.attestation.roles import AcceptedImage, Roles, end_of, read_roles
 from keyquorum_core.attestation.tpm2.structures import HashAlgorithm, hash_by_name
 from keyquorum_core.encoding.strict_json import Fields
 
@@ -49,12 +49,13 @@ class Tpm2ReferenceValues:
     images: tuple[Tpm2Image, ...] = ()
     """If there are any, a quote must also match one of them."""
 
-    def image_ends(self) -> dict[str, Until]:
-        """By name. An image ends with the first grace period of its PCRs."""
-        return {
-            each.name: min(filter(None, (self.pcrs[index][value] for index, value in each.pcrs.items())), default=None)
-            for each in self.images
-        }
+    def accepted_images(self, kind: str) -> list[AcceptedImage]:
+        """An image ends with the first grace period of its PCRs. Without images, there is one without a name."""
+        found = []
+        for each in self.images:
+            end = min((end_of(self.pcrs[index][value]) for index, value in each.pcrs.items()), default=end_of(None))
+            found.append(AcceptedImage(kind, each.name, each.roles, "", end))
+        return found or [AcceptedImage(kind, "", None, "", end_of(None))]
 
     @classmethod
     def parse(cls, value: object) -> Tpm2ReferenceValues:

@@ -1,5 +1,6 @@
 from keyquorum_core.attestation.evidence_type import FOREVER, AppraisedItem, EvidenceType
 from keyquorum_core.attestation.inventory import HardwareId
+from keyquorum_core.attestation.roles import AcceptedImage
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError
 
@@ -12,7 +13,7 @@ class Toy(EvidenceType[bytes]):
         return True
 
     def images(self, section):
-        return [("toy-image", frozenset({"worker"}))]
+        return [AcceptedImage("toy", "toy-image", frozenset({"worker"}), "", FOREVER)]
 
     def measurements(self, section):
         return []
