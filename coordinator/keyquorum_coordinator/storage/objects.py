@@ -170,7 +170,14 @@ class Objects:
         self._sign, self.end_urls = sign, end
 
     def delete(self, paths: list[str]) -> None:
-        obstore.delete(self._store, paths)
+        """Another caller may delete some of them at the same time. A store that reports this stops there."""
+        try:
+            obstore.delete(self._store, paths)
+        except FileNotFoundError:
+            self._require_bucket()
+            for path in paths:
+                with contextlib.suppress(FileNotFoundError):
+                    obstore.delete(self._store, path)
 
 
 def open_objects(place: str) -> Objects:

@@ -33,3 +33,11 @@ def test_an_object_under_a_file_url_is_synced_with_its_folders(tmp_path: Path, m
     monkeypatch.setattr(os, "fsync", lambda file: synced.append(os.fstat(file).st_ino))
     open_objects(tmp_path.as_uri()).put("jobs/part", b"data")
     assert synced == [each.stat().st_ino for each in (tmp_path / "jobs/part", tmp_path / "jobs", tmp_path)]
+
+
+def test_a_missing_object_does_not_keep_others_from_being_deleted(tmp_path):
+    objects, paths = open_objects(str(tmp_path)), [f"job/{number}/part" for number in range(30)]
+    for path in paths[1:]:
+        objects.put(path, b"data")
+    objects.delete(paths)
+    assert objects.paths("job") == []
