@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum.admin.operators.subjects import claimed_owners, identity_with, stated_owners, typed, unverified
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.changes import Changes, is_certain, warn_of_doubted_owner, warn_of_undecided
+from keyquorum.cluster.changes import Changes, is_certain
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.report import Needs, Report
@@ -243,7 +243,6 @@ class TransferMethods:
         except RefusedError:
             if needed:
                 raise
-            warn_of_doubted_owner(statements, name)
             return ""
 
     async def _heir(self, name: str, file: str | os.PathLike[str] | None) -> str:
@@ -352,7 +351,6 @@ class TransferMethods:
             state = "waiting"
         if not statements.reached(lambda each: digest in each.decided):
             _LOG.warning("warning: the last change to the transfers of %s is not decided yet", value.owner)
-        warn_of_undecided(statements, [*stops, acceptance_topic(digest)], f"a step in the transfer of {value.owner}")
         facts = value.owner, fingerprint, value.heir, value.heir_fingerprint, value.by_operators
         accepted = bool(statements.newest(acceptance_topic(digest)).digest)
         earliest = earliest if earliest < LAST_SECOND else 0

@@ -21,7 +21,7 @@ from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated, Stat
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import SHA256_HEX
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import peek_roster, require_in_date
 from keyquorum_protos.v1 import changes_pb2 as pb
@@ -30,12 +30,13 @@ from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
-__all__ = ["Changes", "Reading", "is_certain", "warn_of_doubted_owner", "warn_of_undecided"]
+__all__ = ["Changes", "Reading", "is_certain"]
 
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
 _OF_PRESENT_OWNERS: Final = "withdrawal", "approval", "cipher", "delegations"
 """With an earlier key file, these changes would be valid, and leave all of the present identity as it is."""
+_NAMED: Final = 3
 _LOG = logging.getLogger("keyquorum")
 
 
@@ -79,6 +80,8 @@ class Changes:
         self._connection = connection
         self._profile = profile
         self._after = after
+        self._reported: set[str] = set()
+        """The undecided changes of which the caller has been told."""
         self._stub = ChangesStub(connection.channel)
 
     def after(self, digest: str) -> Changes:
@@ -94,12 +97,19 @@ class Changes:
         return self._profile.state_dir / f"history-{'' if log is None else log_name(log)[:16]}"
 
     async def ask(
-        self, topics: Iterable[Topic] = (), changes: Iterable[str] = (), *, contents: bool = False
+        self, topics: Iterable[Topic] = (), changes: Iterable[str] = (), *, contents: bool = False, warns: bool = True
     ) -> Reading:
-        """Ask every custodian once, about these topics and the changes with these digests."""
+        """Ask every custodian once, about these topics and the changes with these digests.
+
+        It warns of a change that only a fork may have. Only a caller that shows that change's outcome, or uses
+        decided changes alone, may turn off ``warns``."""
+        topics = tuple(topics)
         question = self._question(topics, changes)
         request = pb.StateRequest(question=question_message(question), contents=contents)
-        return await self._reading(question, await self._connection.unary(self._stub.State, request))
+        reading = await self._reading(question, await self._connection.unary(self._stub.State, request))
+        if warns:
+            self._warn_of_undecided(reading.statements, topics)
+        return reading
 
     async def about_keys(
         self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str], *, quorum_only: bool = False
@@ -107,9 +117,12 @@ class Changes:
         """As :meth:`ask`, and also about the epochs of keys that are older than the ledger's say.
 
         With ``quorum_only``, the coordinator asks just enough custodians. Ask again if they do not agree."""
+        topics = tuple(topics)
         question = replace(self._question(topics, changes), keys=tuple(sorted(set(keys))))
         request = pb.StateRequest(question=question_message(question), quorum_only=quorum_only)
-        return (await self._reading(question, await self._connection.unary(self._stub.State, request))).statements
+        reading = await self._reading(question, await self._connection.unary(self._stub.State, request))
+        self._warn_of_undecided(reading.statements, topics)
+        return reading.statements
 
     async def about_all_keys(self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str]) -> Reading:
         """As :meth:`about_keys` with ``quorum_only``, and also for the custodians' lists of epochs."""
@@ -127,7 +140,9 @@ class Changes:
         """Ask every custodian which identity has this name."""
         question = replace(self._question((), ()), owner=name)
         request = pb.StateRequest(question=question_message(question))
-        return await self._reading(question, await self._connection.unary(self._stub.State, request))
+        reading = await self._reading(question, await self._connection.unary(self._stub.State, request))
+        _warn_of_doubted_owner(reading.statements, name)
+        return reading
 
     async def status(self, known_lists: Iterable[str], *, patient: bool, outlook: bool = True) -> Reading:
         """Ask every custodian for its description, its list of epochs and, unless told not to, its outlook."""
@@ -180,6 +195,7 @@ class Changes:
 
         change, stopped = await asyncio.to_thread(peek_bulletin, content), list[str]()
         kept = self._file.with_name("unconfirmed") / f"{change.kind}-{hashlib.sha256(content).hexdigest()[:16]}.json"
+        self._reported.add(change.digest)  # by its outcome
         owner = str(change.body["owner"]) if change.kind in _OF_PRESENT_OWNERS else ""
         # If some custodians lack a restriction, it matters whether it is decided.
         for waits in (False, True) if restricts else (True,):
@@ -211,6 +227,21 @@ class Changes:
         """Whether all custodians state that this change is in force, in answer to an :meth:`early_question`."""
         reading = await self._reading(replace(early, changes=(digest,)), statements)
         return reading.statements.confirmation(digest).outcome is Outcome.IN_FORCE
+
+    def _warn_of_undecided(self, statements: Statements, topics: Iterable[Topic]) -> None:
+        doubted: dict[str, Topic] = {}
+        for topic in topics:
+            with contextlib.suppress(UnavailableError):  # without a quorum, the caller gets no value
+                if not is_certain(statements, topic):
+                    doubted.setdefault(statements.newest(topic).digest, topic)
+        if new := [f"{each.kind} {each.name}".strip() for key, each in doubted.items() if key not in self._reported]:
+            self._reported.update(doubted)
+            _LOG.warning(
+                "warning: this command has read a change that is not decided yet, and may never take effect (%s%s)."
+                " If this repeats, its signer must make it again",
+                ", ".join(new[:_NAMED]),
+                f" and {len(new) - _NAMED} more" if len(new) > _NAMED else "",
+            )
 
     def _question(self, topics: Iterable[Topic], changes: Iterable[str]) -> Question:
         tags = sorted({each.tag for each in topics})
@@ -291,16 +322,11 @@ def is_certain(statements: Statements, topic: Topic) -> bool:
     return bool(statements.reached(lambda each: each.topic(tag).decided == newest))
 
 
-def warn_of_doubted_owner(statements: Statements, name: str) -> None:
-    """For a name without an identity at a quorum. Only a fork may have its revocation or removal."""
-    if statements.problems or any(each.owner_fingerprint for each in statements.valid.values()):
+def _warn_of_doubted_owner(statements: Statements, name: str) -> None:
+    """If a quorum states no identity for a name, only a fork may have its revocation or removal."""
+    is_doubted = statements.problems or any(each.owner_fingerprint for each in statements.valid.values())
+    if is_doubted and statements.reached(lambda each: not each.owner_fingerprint):
         _LOG.warning("warning: not all custodians confirm that %s has no identity. It may still work", name)
-
-
-def warn_of_undecided(statements: Statements, topics: Iterable[Topic], what: str) -> None:
-    """For a command that shows the newest changes of these topics."""
-    if not all(is_certain(statements, each) for each in topics):
-        _LOG.warning("warning: %s is not decided yet, and may never take effect. Repeat the command that made it", what)
 
 
 def _warn_of_left_out(statements: Statements, topics: Sequence[Topic]) -> None:

@@ -64,7 +64,7 @@ class PolicyPage:
 
 
 async def _decided(changes: Changes) -> list[_Decided]:
-    reading = await changes.ask(_TOPICS, contents=True)
+    reading = await changes.ask(_TOPICS, contents=True, warns=False)
     stated = [reading.statements.decided(topic) for topic in _TOPICS]
     documents = [peek_bulletin(reading.content(each)) for each in stated if each.digest]
     return [_Decided(each, await asyncio.to_thread(PolicyBundle.read, each.body)) for each in documents]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-from keyquorum.cluster.changes import Changes, warn_of_undecided
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_of
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
@@ -47,7 +47,6 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
         return
     topic, name = _topic(about), f"{about.owner}/{about.name}"
     statements = (await changes.read([topic, UPGRADED])).statements
-    warn_of_undecided(statements, [topic], f"the last change of {name}")
     stated, me = statements.latest(topic), await session.unlocked("owner")
     if not stated.means and not is_complete:
         _LOG.warning("warning: only the coordinator says that this is an upload of %s. Do not use its digest.", name)
@@ -75,7 +74,6 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
         some = [(each, _topic(each)) for each in shown[first : first + MAX_ASKED]]
         try:
             statements = (await changes.ask({topic for _, topic in some})).statements
-            warn_of_undecided(statements, (topic for _, topic in some), "a change of one of these data sets")
             doubted += [each.name for each, topic in some if statements.latest(topic).means != each.digest]
         except UnavailableError:  # a list must be possible while custodians are away
             doubted += [each.name for each, _ in some]

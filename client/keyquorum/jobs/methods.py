@@ -309,15 +309,16 @@ class JobMethods:
 
     def _warn(self, job_id: str, opened: Combination) -> None:
         if opened.others and self._session.profile.roster.cluster_id:
-            _LOG.warning("job %s: %s. The job runs whichever of them lied", job_id, opened.doubt)
+            _LOG.warning("warning: job %s: %s. The job runs whichever of them lied", job_id, opened.doubt)
         elif not opened.confirmed:
             _LOG.warning(
-                "job %s: the key is not confirmed: %s. If a custodian lied, workers may get no key; then submit again",
-                job_id,
+                "warning: the job's key is not confirmed: %s. If custodians gave wrong answers, workers may not get the"
+                " key. In that case, submit job %s again.",
                 opened.doubt,
+                job_id,
             )
         for name in opened.blamed:
-            _LOG.warning("job %s: custodian %s gave a wrong answer", job_id, name)
+            _LOG.warning("warning: job %s: custodian %s gave a wrong answer", job_id, name)
 
     async def job(self, job_id: JobId) -> Job:
         """Return one job. Its manifest is verified; its state is what the coordinator reports."""

@@ -1,10 +1,12 @@
 """A command that only reads shows no restriction as final while it may exist only in a fork."""
 
 import asyncio
+import os
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -14,11 +16,15 @@ from keyquorum.data.meaning import require_meant
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.jobs.teams.methods import TeamMethods
 from keyquorum_core.changes.owners import Withdrawal
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_protos.v1.changes_pb2 import StateResponse
+from keyquorum_runtime.rpc.changes import read_question
 from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
 from tests.adversarial.operators.test_undecided_transfers import client
 from tests.adversarial.owners.test_delegates import own
-from tests.support.scenes.changes import owners_change
+from tests.support.scenes.changes import owners_change, signed_statements
 from tests.support.scenes.outlook import World
 from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import DAY, add_witness, enter_offers, next_roster, vouch
@@ -28,12 +34,22 @@ run = asyncio.run
 
 
 class Liar(Coordinator):
-    _after = ""
-    read = Changes.read  # the real one, with its warnings
+    """Questions go through the real client, with its warnings."""
+
+    def changes(self):
+        async def answer(_, request):
+            known = {name_of(each).digest: each for each in self.committee.ledger.contents.values()}
+            statements = signed_statements(self.committee, read_question(request.question), self.names)
+            return StateResponse(statements=statements, contents=known)
+
+        connection = SimpleNamespace(channel=Mock(), unary=answer, clock=self.committee.clock)
+        made = Changes(connection, SimpleNamespace(roster=self.committee.roster, state_dir=Path(os.devnull)))
+        made.enter = self.enter
+        return made
 
     def session(self, keys):
         made = self.listing(keys)._session
-        made.changes, made.unlocked = lambda *_: self, AsyncMock(return_value=keys)
+        made.changes, made.unlocked = lambda *_: self.changes(), AsyncMock(return_value=keys)
         return made
 
 
@@ -51,6 +67,20 @@ def fork(committee, liar):
     """The second (honest) and third (corrupt) custodian see a fork. The witness never does."""
     main, liar.names = committee.ledger, list(committee.ids[1:])
     committee.ledger = main.fork(main.size)
+
+
+@pytest.mark.parametrize(("method", "others"), [("ask", ()), ("read", ()), ("about_keys", ((), ()))])
+def test_every_question_warns_once_until_the_change_is_decided(own, caplog, method, others):
+    committee, liar = witnessed(own)
+    fork(committee, liar)
+    run(liar.enter(own.operators_sign("revocations", {"revoked": [], "lifted": []})))
+    changes = liar.changes()
+    for _ in range(2):
+        run(getattr(changes, method)(iter([Topic("revocations")]), *others))
+    assert caplog.text.count("may never take effect (revocations)") == 1
+    vouch(committee, keys=["w1"])
+    run(getattr(liar.changes(), method)([Topic("revocations")], *others))
+    assert caplog.text.count("may never take effect") == 1
 
 
 def test_a_removed_member_is_shown_as_ending(own):
@@ -80,7 +110,7 @@ def test_an_oldest_epoch_comes_with_a_warning(own, monkeypatch, caplog):
         run(epochs.set_oldest(2))
     caplog.clear()
     assert run(epochs.state()).oldest == 2
-    assert "the oldest epoch of secrets is not decided" in caplog.text
+    assert "may never take effect (cipher hospital/key-1/secrets)" in caplog.text
 
 
 def test_a_revoked_owner_comes_with_a_warning(own, caplog):
@@ -88,7 +118,7 @@ def test_a_revoked_owner_comes_with_a_warning(own, caplog):
     fork(committee, liar)
     entry = {"target": "owner", "subject": own.hospital.identity.public.fingerprint, "reason": "stolen", "at": 1}
     run(liar.enter(own.operators_sign("revocations", {"revoked": [entry], "lifted": []})))
-    assert run(client(committee, liar.names)._fingerprint_of("hospital")) == ""
+    run(liar.changes().about_owner("hospital"))
     assert "It may still work" in caplog.text
 
 
@@ -108,7 +138,7 @@ def test_a_data_sets_name_comes_with_a_warning(own, caplog):
     fork(committee, liar)
     run(liar.listing(own.hospital).name(header := own.sealed(name="new")))
     run(require_meant(liar.session(own.hospital), header))
-    assert "the last change of hospital/new is not decided" in caplog.text
+    assert "may never take effect (data-set new)" in caplog.text
 
 
 def test_a_transfer_waits_until_the_revocation_of_its_heir_is_certain(tmp_path):

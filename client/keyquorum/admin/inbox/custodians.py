@@ -68,7 +68,7 @@ def outcomes(
     async def read(changes: Changes) -> dict[str, Confirmation]:
         copied_by = end
         while True:
-            statements = (await changes.ask((*_TOPICS, ROSTER), digests)).statements
+            statements = (await changes.ask((*_TOPICS, ROSTER), digests, warns=False)).statements
             found = {each: newest_outcome(statements, each) for each in digests}
             found |= {slot: absence_outcome(statements, SLOTS[slot]) for slot in absent}
             if all(map(Needs.DECISION.is_met_by, found.values())):

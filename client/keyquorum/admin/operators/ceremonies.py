@@ -346,7 +346,7 @@ class Ceremonies:
         topic, changes = epoch_topic(plan.key_id, plan.epoch), Changes(self._connection, self._profile)
         with suppress(KeyquorumError):
             own = ceremony_topic(plan.ceremony_id)
-            stated = (await changes.ask([topic])).statements.decided(topic)
+            stated = (await changes.ask([topic], warns=False)).statements.decided(topic)
             if stated.means == ERASED:
                 statements = (await changes.ask([topic, own], [stated.digest])).statements
                 # Custodians do not carry out an earlier erasure by policy if they keep a notice from a lost log.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import codecs
-import logging
 import shlex
 import sys
 import time
@@ -95,9 +94,6 @@ def submit(
     The folder's job.toml contains the defaults for the options. Prints the job's id. With --wait or --out, waits for
     the result instead.
     """
-    warnings = logging.getLogger("keyquorum")
-    if not warnings.handlers:
-        warnings.addHandler(logging.NullHandler())  # _warn() prints the same warnings
     now = time.time()
     options: dict[str, Any] = {
         "key": key,
@@ -187,13 +183,7 @@ def _show_array(
 
 
 def _warn(submitted: SubmittedJob) -> None:
-    if not submitted.confirmed:
-        output.note(
-            f"warning: the job's key is not confirmed: {submitted.doubt}. If custodians gave wrong answers, workers"
-            " may not get the key. In that case, submit the job again."
-        )
-    for name in submitted.blamed:
-        output.note(f"warning: custodian {name} gave a wrong answer")
+    """The library itself warns of wrong answers, and of a key that is not confirmed."""
     for name in submitted.suspected:
         output.note(f"warning: custodian {name} and another custodian contradict each other; one answer is wrong")
     for name, why in sorted(submitted.refused.items()):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from keyquorum.cluster.changes import Changes, warn_of_undecided
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.heirs import earlier_by_chain
 from keyquorum.cluster.held_epochs import all_epochs
 from keyquorum.cluster.report import Needs, Report
@@ -74,8 +74,13 @@ class Epochs:
         self._session = session
         self._scope = scope
         self._owner = owner
-        self._changes = changes_of(session)
         self._file = slots_file(scope.owner, scope.name)
+        changes_of(session)  # refuses a cluster whose ledger decides nothing
+
+    @property
+    def _changes(self) -> Changes:
+        """A new one for each call, because each warns only once of a change."""
+        return changes_of(self._session)
 
     def _mark(self, owner: PublicIdentity, epoch: int) -> Topic:
         return kept(owner, self._scope.key_id, epoch, self._file)
@@ -94,7 +99,6 @@ class Epochs:
         for first in range(0, len(topics), MAX_ASKED):
             some = topics[first : first + MAX_ASKED]
             statements = (await self._changes.read(some)).statements
-            warn_of_undecided(statements, some, f"a change to the kept epochs of {self._scope.name}")
             found += map(statements.newest, some)
         return found
 
@@ -109,7 +113,6 @@ class Epochs:
     async def _end_of(self, digest: str) -> int | None:
         stops = [waiting.topic(digest), revoked(self._owner.fingerprint)]
         statements = (await self._changes.ask(stops, [digest])).statements
-        warn_of_undecided(statements, stops, f"a step in the release of an epoch of {self._scope.name}")
         if not statements.agreed("the release of an epoch", lambda each: digest in each.waiting):
             return None
         return statements.reached(lambda each: each.waiting.get(digest, 0))
@@ -142,7 +145,6 @@ class Epochs:
         """The limit in the newest change, and in the decided one."""
         topics = [cipher_topic(each, self._scope.owner, self._scope.key_id, self._scope.name) for each in holders]
         statements = (await self._changes.read(topics)).statements
-        warn_of_undecided(statements, topics, f"the oldest epoch of {self._scope.name}")
         reads = statements.latest, statements.decided
         return [int(next((each.means for each in map(read, topics) if each.means), 1)) for read in reads]
 

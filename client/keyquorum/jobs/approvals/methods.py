@@ -11,7 +11,7 @@ from itertools import count
 from typing import Final
 
 from keyquorum.cluster.arguments import JobId, Time, job_id_of, unix_time, words, wrong
-from keyquorum.cluster.changes import Changes, warn_of_undecided
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, no_such_request, open_request
@@ -264,8 +264,6 @@ class ApprovalMethods:
             if name in people
         }
         statements = (await self._changes().read(topics.values())).statements
-        refusals = (each for each in topics.values() if statements.newest(each).means.startswith(REFUSED))
-        warn_of_undecided(statements, refusals, "a refusal")
         found: dict[str, dict[str, str]] = {each.digest: {} for each in requests}
         for (digest, name), topic in topics.items():
             means = statements.newest(topic).means

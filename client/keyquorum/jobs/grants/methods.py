@@ -11,7 +11,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from keyquorum.cluster.arguments import Time, unix_time, words, wrong
-from keyquorum.cluster.changes import warn_of_doubted_owner
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.session import Session
@@ -173,12 +172,7 @@ class GrantMethods:
                 " --identity. If the cluster still runs release 0.2, it accepts only grants made with --legacy.",
             )
         check(PRINCIPAL, name, "owner name")
-        statements = (await changes.about_owner(name)).statements
-        try:
-            return statements.fingerprint_of(name)
-        except RefusedError:
-            warn_of_doubted_owner(statements, name)
-            raise
+        return (await changes.about_owner(name)).statements.fingerprint_of(name)
 
     async def grant_digest(
         self, folder: str | os.PathLike[str], *, data: str | None = None, legacy: bool | None = None
