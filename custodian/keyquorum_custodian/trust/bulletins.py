@@ -102,6 +102,7 @@ class Accepted(Generic[T]):
 
 
 _IsOlder = Callable[[Accepted[object], Sequence[str]], bool]
+_Skipped = Callable[[int, int], Iterable[Accepted[object]]]
 
 
 @dataclass(slots=True)
@@ -126,6 +127,7 @@ class _Slot:
     next_signers: Operators | None = None
     """Who must sign under a decided roster that is not installed."""
     is_older: _IsOlder = lambda *_: False
+    skipped: _Skipped = lambda *_: ()
     upcoming: Sequence[Accepted[object]] = ()
     """Those of them that are not accepted, nor overtaken by a later one that this custodian's admin has installed."""
     fallen: KeyquorumError | None = None
@@ -298,6 +300,11 @@ class Bulletins:
         compare with the next one."""
         return cast("T | None", self._slots[kind.name].last)
 
+    def last_envelope(self, kind: BulletinKind[object]) -> bytes:
+        """The envelope of that document, or nothing."""
+        row = self._keystore.bulletin(kind.name)
+        return b"" if row is None else row[2]
+
     def last_version(self, kind: BulletinKind[object]) -> int:
         """The version of that document, or 0."""
         return self._slots[kind.name].version
@@ -329,6 +336,10 @@ class Bulletins:
     def note_decided(self, kind: BulletinKind[object], digest: str) -> None:
         """Note which change of ``kind`` is decided. An empty ``digest`` means that no change is."""
         self._slots[kind.name].decided = digest
+
+    def note_history(self, kind: BulletinKind[object], skipped: _Skipped) -> None:
+        """``skipped`` gives the decided changes of ``kind`` between two versions, in the ledger's order."""
+        self._slots[kind.name].skipped = skipped
 
     def note_signers(self, kind: BulletinKind[object], signers: Operators) -> None:
         """Note who must sign ``kind`` under a decided roster that is not installed."""
@@ -497,7 +508,7 @@ class Bulletins:
         # A decided change replaces its predecessor even if it has expired since.
         bulletin.check_time(min(now, bulletin.expires_at - 1) if source is Source.LEDGER else now)
         if slot.last is not None and accepted.version != slot.version:
-            slot.kind.follows(slot.last, accepted.value)
+            _require_follows(slot, accepted)
         if source is Source.OPERATOR and self._cluster_id and accepted.digest != slot.digest:
             bases = [*self._bases(slot), bulletin.replaces or self._in_ledger(slot.kind.name)]
             with self._keystore.transaction():
@@ -547,6 +558,22 @@ class Bulletins:
         """The log events since the last call: each has a message and its fields."""
         events, self._events = self._events, []
         return events
+
+
+def _require_follows(slot: _Slot, new: Accepted[object]) -> None:
+    """Also passes if it would at a custodian that has accepted each decided change as it came.
+
+    A list need not keep a lift, so only one that this custodian has skipped may show why an entry is gone."""
+    try:
+        slot.kind.follows(slot.last, new.value)
+    except RefusedError:
+        last, version = slot.last, slot.version
+        for each in slot.skipped(slot.version, new.version):
+            if each.version > version:
+                with contextlib.suppress(RefusedError):
+                    slot.kind.follows(last, each.value)
+                    last, version = each.value, each.version
+        slot.kind.follows(last, new.value)
 
 
 def _by_hand(slot: _Slot) -> str:

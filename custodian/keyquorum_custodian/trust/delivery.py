@@ -60,7 +60,10 @@ class Delivery:
         # The ledger's change of a kind takes the place of the board's: only that one can come into force.
         newest = {each.kind: each for each in (*self._new(register), *self._review.from_ledger())}
         waiting = [each for each in newest.values() if not self._review.approved(each.kind, each.digest)]
-        return [(each, differences(self._installed(each.kind), each, register)) for each in waiting]
+        return [
+            (each, differences(self._review.replaced(each.kind) or self._noted(each.kind), each, register))
+            for each in waiting
+        ]
 
     def approve(self, document: Document) -> None:
         self._review.approve(document)
@@ -137,9 +140,12 @@ class Delivery:
         return bulletin.kind != "policy" or (isinstance(named, list) and self._config.id in named)
 
     def _installed(self, kind: str) -> Document | None:
+        return self._review.installed(kind) or self._noted(kind)
+
+    def _noted(self, kind: str) -> Document | None:
         # Release 0.2 kept the list of members in a note.
         noted = self._memory.get(MEMBERS) if kind == MEMBERS else b""
-        return self._review.installed(kind) or (Document.peek(noted) if noted else None)
+        return Document.peek(noted) if noted else None
 
     def _install_bulletin(self, document: Document) -> None:
         installed = self._installed(document.kind)

@@ -6,9 +6,10 @@ approved it, and when it passes the checks that every document must pass.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from keyquorum_core.changes.state import InForce
@@ -22,7 +23,7 @@ from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Accepted, Bulletins, Source, replace_file
 from keyquorum_custodian.trust.owners import Operators
-from keyquorum_custodian.trust.review import BOARD, LEDGER, DocumentReview
+from keyquorum_custodian.trust.review import ACCEPTED, BOARD, LEDGER, DocumentReview
 from keyquorum_runtime.disk.file_stamps import settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -49,8 +50,8 @@ class _Followed:
     why: str = ""
     refused: object = None
     """What was tried last and will fail again: the change, and the state of the board's copy."""
-    shown: str | None = None
-    """The change in the file for the review."""
+    shown: tuple[str, str] | None = None
+    """The change and the accepted document in the files for the review."""
 
 
 class LedgerDocuments:
@@ -73,6 +74,8 @@ class LedgerDocuments:
         self._compared: object = None
         """The part of the ledger's state that the last complete update has seen."""
         self._for_me: dict[str, bool] = {}
+        for each in self._followed:
+            bulletins.note_history(each.kind, partial(self._between, each.kind))
         changes.listeners.append(self._ledger_moved)
         changes.held_back.append(self.held_back)
         self.update()
@@ -185,6 +188,20 @@ class LedgerDocuments:
             index = earlier.index
         return sorted(found, key=lambda each: (-int(each.means), each.index))
 
+    def _between(self, kind: BulletinKind[object], low: int, high: int) -> Iterator[Accepted[object]]:
+        """The usable decided changes with a version between these two, the earliest first."""
+        topic, digests = Topic(kind.name), list[str]()
+        change = self._changes.decided(topic)
+        while change is not None:
+            if low < int(change.means) < high:
+                digests.append(change.digest)
+            change = self._changes.at(topic.tag, change.index)
+        for digest in reversed(digests):
+            content = self._changes.content(digest)
+            with suppress(KeyquorumError):
+                if self._bulletins.has_begun(parsed := Accepted.of(peek_bulletin(content), kind)):
+                    yield parsed
+
     def _is_older(self, change: Accepted[object], bases: Sequence[str]) -> bool:
         """Whether the change is one of ``bases``, or before one in the ledger. Its own date proves nothing."""
         index = self._changes.index_of(change.digest)
@@ -260,11 +277,17 @@ class LedgerDocuments:
         """Keep the newest change in a file while it is not accepted. The review runs in another process."""
         upcoming = self._bulletins.upcoming(followed.kind)
         digest = next((each.digest for each in upcoming if self._changes.index_of(each.digest) is not None), "")
-        if digest == followed.shown:
+        name = followed.kind.name
+        # Only the decided one can come into force now. The coordinator could hide it behind one that is never decided.
+        if any(each.digest == followed.held for each in upcoming) and not self._review.approved(name, followed.held):
+            digest = followed.held
+        if (shown := (digest, self._bulletins.digest(name))) == followed.shown:
             return
-        path = self._review.file(followed.kind.name, LEDGER)
+        path, accepted = self._review.file(name, LEDGER), self._review.file(name, ACCEPTED)
         if digest:
+            replace_file(accepted, self._bulletins.last_envelope(followed.kind))
             replace_file(path, compact(self._changes.content(digest), MAX_BULLETIN_ENVELOPE))
         else:
             path.unlink(missing_ok=True)
-        followed.shown = digest
+            accepted.unlink(missing_ok=True)
+        followed.shown = shown

@@ -19,10 +19,12 @@ from keyquorum_runtime.joining.differences import differences
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["BOARD", "LEDGER", "DocumentReview"]
+__all__ = ["ACCEPTED", "BOARD", "LEDGER", "DocumentReview"]
 
 LEDGER: Final = "ledger"
 """The folder, among the bulletins, with the ledger's newest changes that this custodian has not accepted yet."""
+ACCEPTED: Final = "accepted"
+"""The folder with the documents that those changes would replace. An installed file can be a refused one."""
 BOARD: Final = "board"
 """The folder with the board's copies of changes. They can have more signatures than those in the ledger."""
 
@@ -48,13 +50,19 @@ class DocumentReview:
         return self._memory.get(_note(kind)) == digest.encode()
 
     def file(self, kind: str, source: str = "") -> Path:
-        """The file of the installed document, or of its copy from :data:`LEDGER` or :data:`BOARD`."""
+        """The file of the installed document, or of its copy in the folder ``source``."""
         if kind == ROSTER:
             return self._config.path(self._config.roster)
         return self._config.path(self._config.bulletins) / source / f"{kind}.json"
 
     def installed(self, kind: str) -> Document | None:
         data = content_of(self.file(kind))
+        return Document.peek(data) if data else None
+
+    def replaced(self, kind: str) -> Document | None:
+        """The document with which a review compares."""
+        copy = self.file(kind, ACCEPTED)
+        data = content_of(copy if copy.exists() else self.file(kind))
         return Document.peek(data) if data else None
 
     def from_ledger(self) -> list[Document]:
@@ -67,7 +75,7 @@ class DocumentReview:
 
     def waiting(self) -> list[tuple[Document, tuple[str, ...]]]:
         """These changes, each with its difference to the document that this custodian uses."""
-        return [(each, differences(self.installed(each.kind), each)) for each in self.from_ledger()]
+        return [(each, differences(self.replaced(each.kind), each)) for each in self.from_ledger()]
 
 
 def _note(kind: str) -> str:
