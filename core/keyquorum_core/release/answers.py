@@ -273,15 +273,18 @@ class Answers:
 
     def _verify(self, answer: Answer, window_statement: bytes, leaf_hash: bytes) -> None:
         place = (answer.custodian, answer.window)
-        if window_statement and place not in self._windows:
+        # A custodian that restarts has another answer key for the same window.
+        if window_statement:
+            known = self._windows.get(place)
             window = open_window(
                 window_statement,
                 self._roster.custodian(answer.custodian).identity,
                 custodian=answer.custodian,
                 cluster=self._roster.cluster,
-                now=int(self._clock()),
+                now=int(self._clock()) if known is None else known.not_before,
             )
-            self._windows[answer.custodian, window.window] = window
+            if window.window == answer.window:
+                self._windows[place] = window
         if place not in self._windows:
             raise RefusedError(
                 Reason.STALE,

@@ -41,6 +41,7 @@ __all__ = [
     "LEAF_TYPE",
     "NOT_ACCEPTED",
     "NO_LEASE",
+    "RECEIPT_SKEW",
     "WINDOW_LIFETIME",
     "WINDOW_SECONDS",
     "WINDOW_TYPE",
@@ -305,6 +306,10 @@ def make_window(cluster: str, custodian: str, window: int, boot_secret: bytes, a
     start = window * WINDOW_SECONDS
     nonce = make_nonce(boot_secret, window).hex()
     return Window(cluster, custodian, window, nonce, answer_key.hex(), start, start + WINDOW_LIFETIME)
+
+
+RECEIPT_SKEW: Final = 150
+"""Seconds. A custodian accepts a leaf within 120 s of its own clock, and its window may be off by another 30 s."""
 
 
 @lru_cache(maxsize=256)  # all answers of 30 seconds come with the same statement

@@ -82,7 +82,7 @@ async def test_sealed_shares_are_never_stored(running: Running, owner: Owner, al
     await running.server.releases.settled()
     stored = b"".join(path.read_bytes() for path in running.config.directory.rglob("*") if path.is_file())
     assert all(event.answer.share.sealed not in stored for event in answers)
-    assert answers[-1].answer.share.signature in stored or answers[-1].answer.share.signature == bytes(64)
+    assert answers[-1].answer.share.signature in stored
 
 
 # -- submitting ------------------------------------------------------------------------------------------------------

@@ -10,11 +10,13 @@ import asyncio
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 import grpc
 import grpc.aio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
@@ -26,7 +28,7 @@ from keyquorum_core.ledger.notes import parse_note
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Operator, Roster, RosterCustodian
-from keyquorum_core.release.protocol import make_window, window_of
+from keyquorum_core.release.protocol import Leaf, make_window, sign_answer, window_of
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import to_status
@@ -35,6 +37,7 @@ from keyquorum_runtime.tls.certificates import self_signed
 from keyquorum_runtime.tls.connections import TlsIdentity, server_credentials, server_options
 
 CLUSTER = "demo"
+ANSWER_KEY = Ed25519PrivateKey.generate()
 MEMBERS = (("ch-1", "CH"), ("de-1", "DE"), ("de-2", "DE"), ("is-1", "IS"), ("jp-1", "JP"))
 RULE = {"at_least": 3, "jurisdictions": 2}
 
@@ -186,13 +189,20 @@ class FakeCustodian(rpc.CustodianServicer):
         answer.share.window = window_of(self.now()) + self.behaviour.window_shift
         answer.share.sealed = secrets.token_bytes(self.behaviour.sealed)
         answer.share.signature = bytes(64)
+        with suppress(KeyquorumError):  # some tests send no real leaf
+            leaf, share = Leaf.parse(request.leaf), answer.share
+            share.key_id, share.epoch = leaf.key_id, leaf.epoch
+            about = bytes.fromhex(leaf.manifest_sha256), leaf.hash(), self.id, leaf.key_id, leaf.epoch
+            share.signature = sign_answer(ANSWER_KEY, *about, share.window, share.sealed).signature
         return answer
 
     def now(self) -> int:
         return int(time.time()) + self.behaviour.clock_shift
 
     async def GetWindow(self, request: pb.GetWindowRequest, context: Any) -> pb.GetWindowResponse:
-        window = make_window(CLUSTER, self.id, window_of(self.now()), self._boot, self.identity.public.ed25519)
+        window = make_window(
+            CLUSTER, self.id, window_of(self.now()), self._boot, ANSWER_KEY.public_key().public_bytes_raw()
+        )
         return pb.GetWindowResponse(statement=window.sign(self.identity))
 
     async def Describe(self, request: pb.DescribeRequest, context: Any) -> pb.DescribeResponse:

@@ -46,7 +46,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import check_leaf
 from keyquorum_core.release.job_binding import JobBinding
-from keyquorum_core.release.protocol import Leaf, Receipt, Window, open_window, verify_receipt
+from keyquorum_core.release.protocol import RECEIPT_SKEW, Leaf, Receipt, Window, open_window, verify_receipt
 
 __all__ = [
     "OpenedJob",
@@ -57,9 +57,6 @@ __all__ = [
     "verify_outcome",
     "verify_release",
 ]
-
-# Seconds. A custodian accepts a leaf within 120 s of its own clock, and its window may be off by another 30 s.
-_LEAF_SKEW = 150
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,7 +315,7 @@ def _window(statement: bytes, name: str, rosters: Sequence[Roster], now: int) ->
                 custodian=custodian.id,
                 cluster=roster.cluster,
                 now=now,
-                skew=_LEAF_SKEW,
+                skew=RECEIPT_SKEW,
             )
         except KeyquorumError as error:
             first = first or error

@@ -13,7 +13,7 @@ import hashlib
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import asdict, astuple, dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from sqlalchemy.orm import Session
@@ -43,7 +43,9 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.job.telemetry import worker_digest
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tlog_proof import TlogProof, encode_proof
+from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.release import protocol
 from keyquorum_core.release.key_request import delegate_sha256
 from keyquorum_core.release.presentation import MAX_PRESENTATION
 from keyquorum_core.release.protocol import Leaf
@@ -231,7 +233,7 @@ class Releases:
         if await decide_runs(self._sequencer, self._witnesses, runs_of(data, leaf), may_spend, has_begun=has_begun):
             entry, shown = await self._enter(leaf)  # the same place, under a checkpoint that has the runs
         release = await self._witnesses.release(entry, request, quorum, None if late is None else partial(late, leaf))
-        record = _Record(job, leaf, entry.index, evidence, quorum)
+        record = _Record(job, leaf, entry.index, evidence, quorum, self._fanout.roster)
         try:
             async for arrival in release:
                 # Begin to write before the answer that may complete the worker's quorum is sent, and don't wait for it.
@@ -414,7 +416,10 @@ class Releases:
 class _Record:
     """The record of a release to a worker while answers arrive."""
 
-    def __init__(self, job: StoredJob, leaf: bytes, leaf_index: int, evidence: bytes, quorum: Quorum) -> None:
+    def __init__(
+        self, job: StoredJob, leaf: bytes, leaf_index: int, evidence: bytes, quorum: Quorum, roster: Roster
+    ) -> None:
+        self._roster = roster
         self.quorum = quorum
         self.job = job
         self.leaf = leaf
@@ -425,11 +430,35 @@ class _Record:
         self.written = 0
 
     def take(self, arrival: Arrival) -> bool:
-        """Add an answer. Returns whether it was a share."""
+        """Add an answer. Returns whether it was a share with a valid receipt."""
         if not arrival.answer.HasField("share"):
             return False
-        self.receipts[arrival.custodian] = _receipt(arrival)
+        try:
+            self._verify(receipt := _receipt(arrival))
+        except KeyquorumError as error:
+            _log.warning("release.bad_receipt", job=self.job.job_id, custodian=arrival.custodian, why=error.message)
+            return False
+        self.receipts[arrival.custodian] = receipt
         return True
+
+    @cached_property
+    def _facts(self) -> Leaf:
+        return Leaf.parse(self.leaf)
+
+    def _verify(self, made: ReceiptRecord) -> None:
+        """The owner's checks. A custodian could satisfy the worker, and leave a receipt with which no result opens."""
+        leaf, name, roster = self._facts, made.custodian, self._roster
+        window = protocol.open_window(
+            made.window_statement,
+            roster.custodian(name).identity,
+            custodian=name,
+            cluster=roster.cluster,
+            now=leaf.time,
+            skew=protocol.RECEIPT_SKEW,
+        )
+        receipt = protocol.Receipt(name, made.key_id, made.epoch, made.window, made.sealed_sha256, made.signature)
+        subject = bytes.fromhex(leaf.manifest_sha256)
+        protocol.verify_receipt(receipt, window, subject, leaf.hash(), key_id=leaf.key_id, epoch=leaf.epoch)
 
 
 def _receipt(arrival: Arrival) -> ReceiptRecord:
