@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -81,8 +82,15 @@ def offline(
         # A fingerprint of release 0.2 does not cover the custodians' keys, so it cannot replace the profile's roster.
         if loaded is not None and (operators is None or loaded.cluster == key.roster.cluster):
             key.require_roster(loaded.roster, loaded.earlier)
+            # Anyone can put an earlier roster into the file, with a replaced witness or an abandoned log.
+            key = replace(key, roster=loaded.roster, not_after=min(key.not_after, loaded.roster.expires_at))
         else:
             output.note(f"Before you send the output, compare the roster's fingerprint: {read_aloud(key.fingerprint)}")
+    elif loaded is not None and key.fingerprint in loaded.earlier:
+        output.note(
+            f"warning: that fingerprint is of roster {key.roster.version}, and your profile has roster"
+            f" {loaded.roster.version}. Leave it out, so that no replaced key counts"
+        )
     warn_if_unconfirmed(key)
     return key, identity
 
