@@ -7,6 +7,7 @@
 - ``held_epochs``: completes lists of keys and epochs from the custodians' own
 - ``changes``: enters changes in the ledger, and reads what is in force
 - ``report``: judges what became of a command's changes
+- ``warned``: collects the warnings of one request to a server
 - ``connection``: the connection to the coordinator
 - ``ledger``: reads and verifies the ledger
 - ``profile``: the client's configuration file

@@ -231,14 +231,13 @@ class Changes:
     def _warn_of_undecided(self, statements: Statements, topics: Iterable[Topic]) -> None:
         doubted: dict[str, Topic] = {}
         for topic in topics:
-            with contextlib.suppress(UnavailableError):  # without a quorum, the caller gets no value
-                if not is_certain(statements, topic):
-                    doubted.setdefault(statements.newest(topic).digest, topic)
+            for digest in _undecided(statements, topic):
+                doubted.setdefault(digest, topic)
         if new := [f"{each.kind} {each.name}".strip() for key, each in doubted.items() if key not in self._reported]:
             self._reported.update(doubted)
             _LOG.warning(
-                "warning: this command has read a change that is not decided yet, and may never take effect (%s%s)."
-                " If this repeats, its signer must make it again",
+                "warning: a custodian states a change that is not decided yet, and may never take effect (%s%s)."
+                " What you see can depend on it. If this repeats, its signer must make it again",
                 ", ".join(new[:_NAMED]),
                 f" and {len(new) - _NAMED} more" if len(new) > _NAMED else "",
             )
@@ -315,11 +314,23 @@ def _count_only_after(statements: Statements, digest: str) -> None:
 
 
 def is_certain(statements: Statements, topic: Topic) -> bool:
-    """Whether the topic's newest change is decided, or at every custodian. Otherwise only a fork may have it."""
-    tag, newest = topic.tag, statements.newest(topic).digest
-    if not statements.problems and all(each.topic(tag).newest == newest for each in statements.valid.values()):
-        return True
-    return bool(statements.reached(lambda each: each.topic(tag).decided == newest))
+    """Whether no custodian states a change of this topic that only a fork may have."""
+    return not _undecided(statements, topic)
+
+
+def _undecided(statements: Statements, topic: Topic) -> list[str]:
+    """The changes that a custodian calls undecided, unless all custodians have them or a quorum has decided them.
+
+    One custodian is enough. A liar could agree with the main log on the topic, and with a fork on another member."""
+    tag = topic.tag
+    states = [each.topic(tag) for each in statements.current.values()]
+    if not statements.problems and len({each.newest for each in states}) == 1:
+        return []
+    found = {each.newest for each in states if each.newest != each.decided}
+    if found:
+        with contextlib.suppress(UnavailableError):
+            found.discard(statements.decided(topic).digest)
+    return sorted(found)
 
 
 def _warn_of_doubted_owner(statements: Statements, name: str) -> None:

@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from starlette.requests import Request
-from starlette.responses import FileResponse, Response
+from starlette.responses import FileResponse, HTMLResponse, Response
 from starlette.routing import Route, Router
 
 from keyquorum.cluster.files.keyfiles import PassphraseSource
+from keyquorum.cluster.warned import collecting_warnings
 from keyquorum.console.approvals import ApprovalPages
 from keyquorum.console.background import unexpected
 from keyquorum.console.caller import Caller
@@ -124,7 +125,14 @@ def _view(path: str, handle: Callable[[Request], Awaitable[Response]], method: s
             problem = unexpected(error)
         return render("error", _STATUS.get(problem.kind, 503), error=problem)
 
-    return Route(f"/view/{path}", answer, methods=[method])
+    async def with_warnings(request: Request) -> Response:
+        with collecting_warnings() as warnings:
+            page = await answer(request)
+        if not warnings or path == "menu":
+            return page
+        return HTMLResponse(b"".join((render("warnings", warnings=warnings).body, page.body)), page.status_code)
+
+    return Route(f"/view/{path}", with_warnings, methods=[method])
 
 
 async def _missing(request: Request) -> Response:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from keyquorum.cluster.warned import collecting_warnings
 from keyquorum.gateway.calls import Call, CallLog, status_of, typed
 from keyquorum.gateway.config import Caller, token_digest
 from keyquorum.gateway.http import Head, Response, busy
@@ -188,7 +189,8 @@ class Transit:
 
     async def _read(self, call: Call, key: ServedKey) -> Response:
         try:
-            state = await key.cipher.state()
+            with collecting_warnings() as warnings:
+                state = await key.cipher.state()
         except KeyquorumError as error:
             return self._failed(call, error, 404 if error.reason is Reason.UNKNOWN_KEY else 0)
         if state.epoch > key.epoch:  # the caller will now rewrap, so a reused key of the old epoch must end
@@ -208,7 +210,7 @@ class Transit:
             **dict.fromkeys(("allow_plaintext_backup", "deletion_allowed", "exportable", "imported_key"), False),
             "supports_signing": False,
         }
-        return self._answered(call, data)
+        return self._answered(call, data, warnings=warnings)
 
     async def _work(self, call: Call, key: ServedKey, body: bytes) -> Response:
         request = read_request(call.operation.partition("-")[0], body, derived=key.settings.derived)

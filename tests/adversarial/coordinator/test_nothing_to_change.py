@@ -71,7 +71,7 @@ class Coordinator:
         topic = DataSetValue(**self.who, name="cohort", digest="").topic
         return {node.changes.newest(topic).means for node in self.committee.nodes.values()}
 
-    async def ask(self, topics=(), changes=(), *, contents=False):
+    async def ask(self, topics=(), changes=(), *, contents=False, warns=True):
         known = {name_of(each).digest: each for each in self.committee.ledger.contents.values()}
         return Reading(ask(self.committee, topics, changes, self.names), known)
 

@@ -1,0 +1,34 @@
+"""Collects the library's warnings for one request, because the users of a server do not see its log."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+__all__ = ["collecting_warnings"]
+
+_MOST: Final = 20  # a task that a request has started can go on for a long time
+_COLLECTED: Final = ContextVar[list[str] | None]("collected warnings", default=None)
+
+
+@contextmanager
+def collecting_warnings() -> Iterator[list[str]]:
+    """The list gets the warnings of this block, and of the tasks that it starts. They are logged all the same."""
+    logging.getLogger("keyquorum").addFilter(_collect)
+    token = _COLLECTED.set(found := list[str]())
+    try:
+        yield found
+    finally:
+        _COLLECTED.reset(token)
+
+
+def _collect(record: logging.LogRecord) -> bool:
+    found = _COLLECTED.get()
+    if found is not None and record.levelno >= logging.WARNING and len(found) <= _MOST:
+        text = record.getMessage().removeprefix("warning: ") if len(found) < _MOST else "the log has more warnings"
+        if text not in found:
+            found.append(text)
+    return True
