@@ -13,5 +13,6 @@
 - ``joining``: joins a cluster, and receives its documents
 - ``outlook``: what works now, and what ends when
 - ``tracing``: OpenTelemetry traces of jobs
+- ``messages``: reads the protobuf messages of peers
 - ``timestamps``: times as text
 """

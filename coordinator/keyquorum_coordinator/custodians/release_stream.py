@@ -65,6 +65,7 @@ class Lane:
                     return UnavailableError(Reason.UNAVAILABLE, f"{peer} ended the release stream")
                 if answer.group:
                     for each in answer.group:
+                        each.ClearField("group")  # nested ones could be too deep for the recipient
                         on_answer(each)
                 else:
                     on_answer(answer)

@@ -13,6 +13,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import grpc
@@ -20,6 +21,7 @@ import grpc.aio
 from grpc_status import rpc_status
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_runtime.messages import known_fields
 from keyquorum_runtime.rpc.errors import NOW_KEY, to_status
 
 if TYPE_CHECKING:
@@ -129,9 +131,10 @@ class Guard(grpc.aio.ServerInterceptor):
                 if handler.request_streaming
                 else grpc.unary_unary_rpc_method_handler
             )
+        parse = handler.request_deserializer
         return make(
             cast(Any, wrapped),
-            request_deserializer=handler.request_deserializer,
+            request_deserializer=None if parse is None else partial(known_fields, parse),
             response_serializer=handler.response_serializer,
         )
 

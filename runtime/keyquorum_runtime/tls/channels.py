@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, cast
 
 import grpc
 import grpc.aio
 
+from keyquorum_runtime.messages import read_answer
 from keyquorum_runtime.tls.pairs import TlsIdentity, TlsSource
 
 __all__ = ["Connect", "FollowingChannel", "Roots", "present_roots"]
@@ -112,6 +114,8 @@ class _Method:
         self._kind = kind
         self._given = given
         self._named = named
+        if (parse := named.get("response_deserializer")) is not None:
+            named["response_deserializer"] = partial(read_answer, parse)
         self._made_for: grpc.aio.Channel | None = None
         self._call: Callable[..., Any] | None = None
 

@@ -1,0 +1,69 @@
+"""One custodian's deeply nested message breaks neither a job nor the status."""
+
+import asyncio
+
+import pytest
+
+from keyquorum_custodian.server.calls.release_stream import Answering
+from keyquorum_protos.v1 import custodian_pb2 as pb
+from tests.adversarial.ceremonies.test_false_receipts import worker_of
+from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
+from tests.support.client_world import job_folder
+
+__all__ = ["older", "scene"]
+
+
+def nested(message, depth):
+    """The message with an unknown field 100: empty groups inside each other."""
+    return type(message).FromString(message.SerializeToString() + b"\xa3\x06" * depth + b"\xa4\x06" * depth)
+
+
+def lie(scene, monkeypatch, change, when=lambda request: request.evidence):
+    liar, real = scene.committee.nodes[scene.running.server.fanout.ranked()[0].id], Answering._released
+
+    def answer(self, request, outcome):
+        made = real(self, request, outcome)
+        return change(made) if self._node is liar and when(request) else made
+
+    monkeypatch.setattr(Answering, "_released", answer)
+
+
+@pytest.mark.parametrize("depth", [100])
+async def test_a_nested_description_leaves_the_status_readable(scene, monkeypatch, depth):
+    from keyquorum_custodian.server.calls import services
+
+    real = services.CustodianService.Describe
+
+    async def describe(self, request, context):
+        made = await real(self, request, context)
+        return nested(made, depth) if self._node.config.id == "ch-1" else made
+
+    monkeypatch.setattr(services.CustodianService, "Describe", describe)
+    await scene.down("ch-1")
+    await scene.up("ch-1")
+    await asyncio.sleep(3)
+    await scene.running.server.fanout.probe_all()
+    async with connect(scene) as client:
+        assert len((await client.status()).custodians) == 3
+
+
+def grouped(made, depth):
+    """Known fields only."""
+    inner = made
+    for _ in range(depth):
+        inner = inner.group.add()
+    return pb.ReleaseAnswer(group=[made])
+
+
+@pytest.mark.parametrize(("wrap", "depth"), [(nested, 100), (grouped, 99)])
+async def test_a_nested_answer_fails_no_job(scene, tmp_path, monkeypatch, wrap, depth):
+    await scene.generate("new")
+    worker = worker_of(scene, tmp_path / "w")
+    lie(scene, monkeypatch, lambda made: wrap(made, depth), lambda _: True)
+    try:
+        async with connect(scene) as client:
+            job = await client.submit(job_folder(tmp_path / "j"), key="new", classification="internal", regions="CH")
+            assert (await worker.one(job.id)).outcome == "completed"
+            (await client.result(job.id, timeout=60)).close()
+    finally:
+        await worker.close()
