@@ -25,6 +25,7 @@ from keyquorum_custodian.keystore.store import open_keystore
 from keyquorum_custodian.release.policy import policy_kinds
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, replace_file
 from keyquorum_custodian.trust.owners import load_operators
+from keyquorum_custodian.trust.review import ACCEPTED
 from keyquorum_runtime.joining.install import content_of
 
 __all__ = ["forget_time", "leave_document"]
@@ -71,6 +72,7 @@ def leave_document(directory: Path, envelope: bytes) -> Bulletin:
         check_successor(bulletin, saved.version, saved.digest)
     try:
         replace_file(target, envelope)
+        (target.parent / ACCEPTED / target.name).unlink(missing_ok=True)  # a review now compares with the file
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{target} could not be written", actual=error.strerror) from None
     return bulletin

@@ -8,10 +8,12 @@ A kept change never decides whether a change is valid, and it grants nothing, be
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import Final
 
+from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import owners, waiting
@@ -21,10 +23,12 @@ from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.epochs import CATALOGUE, EPOCH, ERASED, ERASURE, Erasure
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, peek_bulletin
+from keyquorum_core.revocations import NOTHING, REVOCATIONS, check_follows
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
@@ -52,6 +56,7 @@ SELECT 1 FROM ledger_reading CROSS JOIN changes AS one USING (log) CROSS JOIN ch
 WHERE one.digest = ? AND other.digest = ? AND one.leaf_index < other.leaf_index AND log <> ?
 """
 _KEEP: Final = "INSERT OR IGNORE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
+_REVOKED: Final = Topic(REVOCATIONS.name).tag
 _OFFERED: Final = 16
 _LISTS: Final = owners.DataSetValue.KIND, owners.ServiceValue.KIND, Delegations.KIND
 
@@ -93,6 +98,7 @@ class Kept:
         self._earlier = earlier
         self._kept: dict[str, list[tuple[InForce, int]]] = {}
         """By tag: each kept change, and when the admin approved its loss."""
+        self._covered: Cache[tuple[str, str, str], bool] = Cache(64)
         self._load()
         changes.kept = partial(self._still_kept, changes)
         changes.offers.append(self._offers)
@@ -188,6 +194,10 @@ class Kept:
 
     def _supersedes(self, log: Changes, tag: str, change: InForce, kept: InForce, since: int) -> bool:
         """Whether this change of the log ends the one that is kept under its tag."""
+        if tag == _REVOKED:
+            if (key := (log.log, change.digest, kept.digest)) not in self._covered:
+                self._covered[key] = self._has_entries(log, change, kept, since)
+            return self._covered[key]
         # A mark with a later time ends more, whenever its change was signed.
         if _is_time(kept):
             return int(change.means) >= int(kept.means)
@@ -211,6 +221,24 @@ class Kept:
             return True
         # The coordinator could enter an older change that it has held back.
         return self._is_new(log, change, kept, since)
+
+    def _has_entries(self, log: Changes, change: InForce | None, kept: InForce, since: int) -> bool:
+        """Whether this list of revocations, or one before it, has taken over all entries of the kept one.
+
+        Operators could revoke something else, without knowing what was lost."""
+        try:
+            lost = REVOCATIONS.read(peek_bulletin(kept.content))
+        except MalformedError:
+            lost = NOTHING
+        while change is not None:
+            if change.digest == kept.digest:
+                return True
+            if self._is_new(log, change, kept, since):
+                with suppress(MalformedError, RefusedError):
+                    check_follows(lost, REVOCATIONS.read(peek_bulletin(change.content)))
+                    return True
+            change = log.at(_REVOKED, change.index)
+        return False
 
     def _erased_state(self, change: InForce) -> str | None:
         """For an erasure: the epoch's state here, or empty if this custodian never had it. Otherwise None."""

@@ -561,7 +561,7 @@ class Bulletins:
 
 
 def _require_follows(slot: _Slot, new: Accepted[object]) -> None:
-    """Also passes if it would at a custodian that has accepted each decided change as it came.
+    """Also passes if it does step by step, along the ledger's decided changes.
 
     A list need not keep a lift, so only one that this custodian has skipped may show why an entry is gone."""
     try:

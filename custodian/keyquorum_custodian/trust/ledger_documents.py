@@ -274,12 +274,12 @@ class LedgerDocuments:
         return decided.content
 
     def _show(self, followed: _Followed) -> None:
-        """Keep the newest change in a file while it is not accepted. The review runs in another process."""
+        """Keep the next change in a file while it is not accepted. The review runs in another process."""
         upcoming = self._bulletins.upcoming(followed.kind)
         digest = next((each.digest for each in upcoming if self._changes.index_of(each.digest) is not None), "")
         name = followed.kind.name
         # Only the decided one can come into force now. The coordinator could hide it behind one that is never decided.
-        if any(each.digest == followed.held for each in upcoming) and not self._review.approved(name, followed.held):
+        if any(each.digest == followed.held for each in upcoming):
             digest = followed.held
         if (shown := (digest, self._bulletins.digest(name))) == followed.shown:
             return

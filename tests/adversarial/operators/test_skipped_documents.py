@@ -1,9 +1,12 @@
 """A custodian catches up over documents that it has skipped, and its review shows the real difference."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from keyquorum_custodian.operator.policy_files import leave_document
 from tests.adversarial.custodians.test_old_backups_and_disks import (
     ME,
     bring_back,
@@ -76,3 +79,28 @@ def test_an_undecided_change_does_not_hide_the_decided_one_from_the_review(clust
     cluster.node.ledger_documents.update()
     assert cluster.ask("medical") is None
     assert len(cluster.review.waiting()) == 1
+
+
+def test_a_review_ends(cluster):
+    cluster.review.choose("review")
+    cluster.enter(first := cluster.policy(issued_at=int(cluster.clock()) + 5000))
+    cluster.enter(cluster.policy("other", after=first), decided=False)
+    seen = []
+    for _ in range(6):
+        for document, _ in cluster.review.waiting():
+            seen.append(document.version)
+            cluster.review.approve(document)
+        cluster.node.ledger_documents.update()
+    assert len(seen) <= 2, seen
+
+
+def test_the_review_of_a_stopped_custodian_compares_with_the_installed_file(cluster, monkeypatch):
+    monkeypatch.setattr("keyquorum_custodian.operator.policy_files.time", Mock(time=cluster.clock))
+    cluster.enter(first := cluster.policy())
+    cluster.review.choose("review")
+    strict = cluster.policy("medical", after=first)
+    cluster.enter(cluster.policy("other", after=first))
+    cluster.committee.close()
+    leave_document(cluster.committee.directory(ME), strict)
+    ((_, lines),) = cluster.review.waiting()
+    assert any("medical" in each for each in lines)

@@ -1,0 +1,47 @@
+"""A revocation that a continuation has left out stays until a list takes it over."""
+
+import pytest
+
+from keyquorum.admin.operators.lineage import Lineage
+from keyquorum.admin.operators.revocations import successor
+from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.errors import Reason
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.revocations import Revocation
+from tests.adversarial.operators import test_skipped_documents as skipped
+from tests.support.scenes.changes import ask, enter
+
+world, X, Y = skipped.world, skipped.X, skipped.Y
+
+
+def revoke(world, previous, subject, target="owner", **how):
+    """The list that `keyquorum revoke` makes, ten seconds later."""
+    c = world.committee
+    c.clock.now += 10
+    now, before = int(c.clock()), previous and peek_bulletin(previous)
+    how = {"lift": False, "signers": [c.operator.identity], "lineage": Lineage(c.roster.cluster_id, before)} | how
+    entry = Revocation(target, subject, "a reason", now)
+    return successor(before, "demo", entry, now=now, expires_at=now + 10**6, **how)[1]
+
+
+@pytest.mark.parametrize("first", [True, False])
+def test_a_kept_revocation_outlasts_an_unrelated_one(world, first):
+    c, thief = world.committee, world.hospital.identity.public.fingerprint
+    base = revoke(world, None, X) if first else None
+    if base:
+        enter(c, base)
+    before = list(c.ledger.contents)
+    world.miss_decisions()
+    enter(c, lost := revoke(world, base, thief))
+    digest = peek_bulletin(lost).digest
+    assert ask(c, changes=[digest]).confirmation(digest, restricts=True).outcome is Outcome.IN_FORCE
+    world.continues(*before)
+    assert world.asks(world.hospital) is Reason.REVOKED
+    world.passes(5000)
+    enter(c, other := revoke(world, base, Y))
+    world.passes(0)
+    assert world.asks(world.hospital) is Reason.REVOKED
+    enter(c, again := revoke(world, other, thief))
+    enter(c, revoke(world, again, thief, lift=True))
+    world.passes(0)
+    assert world.asks(world.hospital) == "ok"
