@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum.admin.operators.subjects import claimed_owners, identity_with, stated_owners, typed, unverified
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.changes import Changes, is_certain
+from keyquorum.cluster.changes import Changes, is_certain, still_waits
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.report import Needs, Report
@@ -343,7 +343,7 @@ class TransferMethods:
         if statements.newest(mark).means == waiting.OVER:
             ending = statements.decided(mark).means != waiting.OVER
             state = "waiting" if ending else "done"
-        elif statements.agreed("whether the transfer waits", lambda each: digest in each.waiting):
+        elif value.heir and still_waits(statements, digest, "whether the transfer waits"):
             state = "waiting"
             earliest = -statements.reached(lambda each: -(each.waiting.get(digest) or LAST_SECOND))
         # The coordinator could hide a transfer with a revocation that only a fork has.

@@ -30,7 +30,7 @@ from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
-__all__ = ["Changes", "Reading", "is_certain"]
+__all__ = ["Changes", "Reading", "is_certain", "still_waits"]
 
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
@@ -81,7 +81,7 @@ class Changes:
         self._profile = profile
         self._after = after
         self._reported: set[str] = set()
-        """The undecided changes of which the caller has been told."""
+        """The undecided changes, and the topics with lost ones, of which the caller has been told."""
         self._stub = ChangesStub(connection.channel)
 
     def after(self, digest: str) -> Changes:
@@ -109,6 +109,7 @@ class Changes:
         reading = await self._reading(question, await self._connection.unary(self._stub.State, request))
         if warns:
             self._warn_of_undecided(reading.statements, topics)
+            self._warn_of_left_out(reading.statements, topics)
         return reading
 
     async def about_keys(
@@ -166,12 +167,13 @@ class Changes:
                 reading.statements.agreed("what is in force", lambda each: each.cluster_id)
                 for topic in topics:
                     reading.statements.newest(topic)
+                # A liar could side with another honest custodian in each topic, and show a state that never existed.
+                reading.statements.agreed("what is in force", lambda each: tuple(one.newest for one in each.topics))
             except KeyquorumError:
                 if (pause := next(pauses, None)) is None:
                     raise
                 await asyncio.sleep(pause)
             else:
-                _warn_of_left_out(reading.statements, topics)
                 return reading
 
     async def enter(self, content: bytes, *, restricts: bool = False) -> Confirmation:
@@ -240,6 +242,16 @@ class Changes:
                 " What you see can depend on it. If this repeats, its signer must make it again",
                 ", ".join(new[:_NAMED]),
                 f" and {len(new) - _NAMED} more" if len(new) > _NAMED else "",
+            )
+
+    def _warn_of_left_out(self, statements: Statements, topics: Sequence[Topic]) -> None:
+        left_out = next(filter(statements.is_left_out, topics), None)
+        if left_out is not None and left_out.tag not in self._reported:
+            self._reported.add(left_out.tag)
+            _LOG.warning(
+                "warning: a custodian says that a continuation of the ledger has left out a change of %s. If so, its"
+                " signer must repeat it, because a new change builds on the older value",
+                f"{left_out.kind} {left_out.name}".strip(),
             )
 
     def _question(self, topics: Iterable[Topic], changes: Iterable[str]) -> Question:
@@ -318,6 +330,18 @@ def is_certain(statements: Statements, topic: Topic) -> bool:
     return not _undecided(statements, topic)
 
 
+def still_waits(statements: Statements, digest: str, what: str) -> bool:
+    """For a question about a change that is in the ledger, and about its mark ``waiting``. Raises ``NO_QUORUM``."""
+    from keyquorum_core.changes import waiting
+
+    tag = waiting.topic(digest).tag
+    # A custodian that lacks the change, or has seen the end of its period, does not list it either.
+    has, waits, _ = statements.agreed(
+        what, lambda each: (digest in each.applied, digest in each.waiting, each.topic(tag).newest_means)
+    )
+    return waits or not has
+
+
 def _undecided(statements: Statements, topic: Topic) -> list[str]:
     """The changes that a custodian calls undecided, unless all custodians have them or a quorum has decided them.
 
@@ -338,15 +362,6 @@ def _warn_of_doubted_owner(statements: Statements, name: str) -> None:
     is_doubted = statements.problems or any(each.owner_fingerprint for each in statements.valid.values())
     if is_doubted and statements.reached(lambda each: not each.owner_fingerprint):
         _LOG.warning("warning: not all custodians confirm that %s has no identity. It may still work", name)
-
-
-def _warn_of_left_out(statements: Statements, topics: Sequence[Topic]) -> None:
-    if left_out := next(filter(statements.is_left_out, topics), None):
-        _LOG.warning(
-            "warning: a custodian says that a continuation of the ledger has left out a change of %s. If so, its signer"
-            " must repeat it, because a new change builds on the older value",
-            f"{left_out.kind} {left_out.name}".strip(),
-        )
 
 
 def _keep(path: Path, data: bytes) -> None:

@@ -107,6 +107,7 @@ class HeldEpochs:
     def epochs(self) -> dict[_Where, StatedEpoch]:
         """Every epoch that any custodian lists. Its terms are read only if a quorum lists it."""
         versions: dict[_Where, dict[_Facts, dict[str, int]]] = {}
+        doubted: dict[str, int] = {}
         terms, is_quorum, found = cache(_terms), cache(self._is_quorum), {}
         for name, digest in self.list_of.items():
             for where, (facts, retired_at) in self.lists[digest].epochs.items():
@@ -134,6 +135,13 @@ class HeldEpochs:
                 retired_at=retired_at,
             )
             found[where] = StatedEpoch(record, is_quorum(ended if is_retired else active), retired_at)
+            if is_retired and len(ended) < len(self._quorum.ids):
+                doubted[where[0]] = max(where[1], doubted.get(where[0], 0))
+        # Only a fork may have a rotation whose new epoch no quorum lists.
+        followed = {key for (key, epoch), each in found.items() if each.record and epoch > doubted.get(key, 0)}
+        for where in doubted.items():
+            if where[0] not in followed:
+                found[where] = StatedEpoch(found[where].record, False, found[where].retired_at)
         return found
 
     def undenied(self, shown: AbstractSet[_Where]) -> list[_Where]:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
 from keyquorum.cluster.progress import Progress, ProgressCallback
+from keyquorum.cluster.warned import collecting_warnings
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 
 __all__ = ["Work", "unexpected"]
@@ -21,6 +22,7 @@ class Work(Generic[T]):
         self.progress: Progress | None = None
         self.result: T | None = None
         self.error: KeyquorumError | None = None
+        self.warnings: list[str] = []
         self._task = asyncio.create_task(self._try(run))
 
     @property
@@ -29,7 +31,8 @@ class Work(Generic[T]):
 
     async def _try(self, run: Callable[[ProgressCallback], Awaitable[T]]) -> None:
         try:
-            self.result = await run(self._note)
+            with collecting_warnings() as self.warnings:
+                self.result = await run(self._note)
         except KeyquorumError as error:
             self.error = error
         except Exception as error:

@@ -123,6 +123,9 @@ class Judge:
             ((header, grant),) = stored.data.sets
             check = partial(self._grant, stored, header, grant) if grant else partial(self._data, stored, header)
         found = self._verdict(check)
+        # The coordinator could show a running service with a grant that has ended. The manifest names no grant.
+        if found.intended and stored.service is not None:
+            found = found._replace(intended=self._verdict(partial(self._manifest, stored.service)).intended)
         return found._replace(intended=True) if found.reason and 0 < stored.not_after <= self._now() else found
 
     def _verdict(self, check: Callable[[], _End]) -> Verdict:
@@ -177,11 +180,15 @@ class Judge:
         job = data.applied_to(JobFacts("", owner, data.classification, key=header.key_id))
         return self._for_worker(wanted, job, [data], _OF_A_GRANT)
 
+    def _manifest(self, service: StoredService) -> _End:
+        check_window(service.manifest, self._now())
+        self._node.gate.require_service(service.manifest, service.digest, service.facts.job_id)
+        return _NEVER
+
     def _service(self, stored: Stored, service: StoredService) -> _End:
         """A new agent on a machine that the service names."""
         gate, signed = self._node.gate, service.manifest
-        check_window(signed, self._now())
-        gate.require_service(signed, service.digest, service.facts.job_id)
+        self._manifest(service)
         if stored.refusal is not None:
             raise stored.refusal.with_traceback(None)
         gate.require_data(stored.data, signed.owner_identity)

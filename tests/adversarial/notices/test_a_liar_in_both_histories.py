@@ -111,7 +111,7 @@ def test_the_console_warns_of_a_refusal_in_a_fork(own, caplog):
 
 
 @pytest.mark.parametrize("stop", ["cancel", "revoke heir"])
-def test_a_waiting_transfer_stays_in_view(tmp_path, monkeypatch, caplog, stop):
+def test_a_waiting_transfer_is_not_hidden(tmp_path, monkeypatch, caplog, stop):
     """The liar states the topics of the main log, and the member `waiting` of the fork."""
     scene = Scene(tmp_path / "c")
     with closing(scene.committee):
@@ -138,6 +138,10 @@ def test_a_waiting_transfer_stays_in_view(tmp_path, monkeypatch, caplog, stop):
 
         monkeypatch.setattr(scenes, "state", state)
         liar.names = list(committee.ids)
-        assert [each.state for each in run(methods.owner("hospital")).transfers] == ["waiting"]
+        if stop == "cancel":
+            with pytest.raises(KeyquorumError, match="whether the transfer waits"):
+                run(methods.owner("hospital"))
+        else:
+            assert [each.state for each in run(methods.owner("hospital")).transfers] == ["waiting"]
         assert "may never" in caplog.text
         assert waits

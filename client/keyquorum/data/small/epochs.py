@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import Changes, still_waits
 from keyquorum.cluster.heirs import earlier_by_chain
 from keyquorum.cluster.held_epochs import all_epochs
 from keyquorum.cluster.report import Needs, Report
@@ -113,7 +113,7 @@ class Epochs:
     async def _end_of(self, digest: str) -> int | None:
         stops = [waiting.topic(digest), revoked(self._owner.fingerprint)]
         statements = (await self._changes.ask(stops, [digest])).statements
-        if not statements.agreed("the release of an epoch", lambda each: digest in each.waiting):
+        if not still_waits(statements, digest, "the release of an epoch"):
             return None
         return statements.reached(lambda each: each.waiting.get(digest, 0))
 
