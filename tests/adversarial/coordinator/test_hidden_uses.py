@@ -88,7 +88,7 @@ async def test_the_console_warns_of_a_log_that_ends_before_its_period(tmp_path, 
 
 
 def page_of(name, result, end):
-    work = SimpleNamespace(running=False, error=None, result=result)
+    work = SimpleNamespace(running=False, error=None, result=result, warnings=())
     return render(name, work=work, period=SimpleNamespace(name="", begin=0, end=end), periods={}, link=str).body
 
 

@@ -93,7 +93,7 @@ def test_a_command_gives_custodians_some_seconds_to_copy_keys(monkeypatch, diges
     asked = []
     statement = SimpleNamespace(topic=lambda _: SimpleNamespace(newest="members"))
 
-    async def ask(*question):
+    async def ask(*question, **_options):
         asked.append(question)  # each question takes a second
         return SimpleNamespace(statements=SimpleNamespace(valid={"ch-1": statement}))
 

@@ -217,8 +217,9 @@ async def test_a_job_from_submission_to_files(world: World, tmp_path: Path, caps
 
 
 async def test_a_submission_that_is_not_confirmed_warns(
-    world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    monkeypatch, world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    monkeypatch.setattr("logging.root.handlers", [])  # as in a process of its own
     coordinator = FakeCoordinator(world)
     coordinator.down = {name: unreachable(name) for name in ("ch-1", "de-1")}
     folder = job_folder(tmp_path / "job")
