@@ -246,8 +246,9 @@ class Changes:
 
     def _warn_of_left_out(self, statements: Statements, topics: Sequence[Topic]) -> None:
         left_out = next(filter(statements.is_left_out, topics), None)
-        if left_out is not None and left_out.tag not in self._reported:
-            self._reported.add(left_out.tag)
+        # A liar could state the bare tag as the digest of an undecided change.
+        if left_out is not None and (key := f"lost {left_out.tag}") not in self._reported:
+            self._reported.add(key)
             _LOG.warning(
                 "warning: a custodian says that a continuation of the ledger has left out a change of %s. If so, its"
                 " signer must repeat it, because a new change builds on the older value",

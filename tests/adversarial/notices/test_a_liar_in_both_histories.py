@@ -145,3 +145,17 @@ def test_a_waiting_transfer_is_not_hidden(tmp_path, monkeypatch, caplog, stop):
             assert [each.state for each in run(methods.owner("hospital")).transfers] == ["waiting"]
         assert "may never" in caplog.text
         assert waits
+
+
+def test_a_tag_as_a_digest_does_not_hide_a_lost_change(own, monkeypatch, caplog):
+    committee, liar = witnessed(own)
+    real, topic = scenes.state, Topic("revocations")
+
+    def state(node, question):
+        made = real(node, question)
+        said = {"newest": topic.tag} if node is committee.nodes[committee.ids[2]] else {"kept": "a" * 64}
+        return replace(made, topics=(replace(made.topics[0], **said),))
+
+    monkeypatch.setattr(scenes, "state", state)
+    run(liar.changes().ask([topic]))
+    assert "has left out a change of revocations" in caplog.text
