@@ -57,6 +57,9 @@ DEFENCES = {
     "another change can set the same mark": (
         "transfers", STUCK, Kept._supersedes, "change.means == kept.means", "False", "accept, wait, continue, wait"
     ),
+    "only a list with its entries ends a revocation": (
+        "revocations", UNDONE, Kept._supersedes, "if tag == _REVOKED", "if False", "revoke alice, continue, revoke bob"
+    ),
     "each lost log counts": (
         "revocations", UNDONE, Kept._load, ".append((change, number(since)))", "[:] = [(change, number(since))]",
         "revoke alice, continue, revoke bob, continue",

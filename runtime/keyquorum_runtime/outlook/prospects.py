@@ -78,6 +78,8 @@ class Prospect:
     stops_at: int
     """When it stops working if no one acts."""
     stops_because: str
+    unconfirmed_by: tuple[str, ...] = ()
+    """If it has ended: the custodians that do not say so. Only a fork of the ledger may have its end."""
 
     @property
     def works(self) -> bool:
@@ -213,6 +215,7 @@ class _Result(NamedTuple):
     next_step: str
     stops_at: int
     stops_because: str
+    unconfirmed_by: tuple[str, ...] = ()
 
 
 class Outlooks:
@@ -462,10 +465,11 @@ class _Combination:
         if obstacle.refusal and state in ("works", "unknown"):
             state, cause, next_step = "fails", obstacle.refusal, obstacle.next_step
         # The coordinator could show a revocation to this quorum only in a fork.
-        if state == "ended" and (others := [name for name, each in said.items() if not each.intended]):
+        others = tuple(name for name, each in said.items() if not each.intended) if state == "ended" else ()
+        if others:
             next_step = f"Not confirmed by {', '.join(others)}, so repeat a revocation that has failed. {next_step}"
         if state != "works":
-            return _Result(state, -1, -1, serving, refusals, cause, next_step, 0, "")
+            return _Result(state, -1, -1, serving, refusals, cause, next_step, 0, "", others)
         survivals = [self._survival(each, serving) for each in rules]
         losses, places = min(x.losses for x in survivals), min(x.jurisdiction_losses for x in survivals)
         if counts_runs:

@@ -130,7 +130,9 @@ def test_the_status_names_who_does_not_confirm_an_end(tmp_path):
         fork(committee, liar)
         end = Withdrawal(owner="hospital", identity=identity.public, ends=(thing.grant.id,))
         run(liar.enter(owners_change(committee, identity, end)))
-        assert "Not confirmed by ch-1" in world.status()[thing.subject.id].next_step
+        found = world.status()[thing.subject.id]
+        assert (found.state, found.unconfirmed_by) == ("ended", ("ch-1",))
+        assert "Not confirmed by ch-1" in found.next_step
 
 
 def test_a_data_sets_name_comes_with_a_warning(own, caplog):

@@ -17,9 +17,10 @@ from keyquorum_core.changes import agreement
 from keyquorum_core.changes.rules import Named, name_of
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.bulletin import peek_bulletin
 from scripts.vectors.vector_files import NOW
 from tests.explore.kept.custodian import Custodian
-from tests.explore.kept.families import Family, roster
+from tests.explore.kept.families import Family, identity, roster
 
 HIDDEN = "a restriction of the new log is hidden"
 UNDONE = "a restriction that was read is undone"
@@ -106,6 +107,11 @@ def _allows(request: Callable, custodian: Custodian) -> bool:
         return request(custodian) is not False
     except KeyquorumError:
         return False
+
+
+def _subjects(revocations: Entry) -> set[str]:
+    body = peek_bulletin(revocations.content).body
+    return {each["subject"] for each in (*body["revoked"], *body["lifted"])}
 
 
 class _Walk:
@@ -233,6 +239,9 @@ class _Walk:
         if lost in decided:
             return True
         later = (each for each in decided if each.signed_at > approved_at and each.named.topic == lost.named.topic)
+        # Operators can revoke someone else without knowing of the loss.
+        if lost.named.topic.kind == "revocations":
+            later = (each for each in later if identity(request).public.fingerprint in _subjects(each))
         return request not in self.family.for_good.split() and any(later)
 
     def repeat(self) -> None:
