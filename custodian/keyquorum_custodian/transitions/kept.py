@@ -226,8 +226,9 @@ class Kept:
         """Whether this list of revocations, or one before it, has taken over all entries of the kept one.
 
         Operators could revoke something else, without knowing what was lost."""
+        signed = peek_bulletin(kept.content)
         try:
-            lost = REVOCATIONS.read(peek_bulletin(kept.content))
+            lost = REVOCATIONS.read(signed)
         except MalformedError:
             lost = NOTHING
         while change is not None:
@@ -235,8 +236,10 @@ class Kept:
                 return True
             if self._is_new(log, change, kept, since):
                 with suppress(MalformedError, RefusedError):
-                    check_follows(lost, REVOCATIONS.read(peek_bulletin(change.content)))
-                    return True
+                    check_follows(lost, new := REVOCATIONS.read(peek_bulletin(change.content)))
+                    # The coordinator could enter a withheld lift that the kept list has made void. Lists keep lifts.
+                    if all(lift.at > signed.issued_at for name, lift in new.lifted.items() if name in lost.revoked):
+                        return True
             change = log.at(_REVOKED, change.index)
         return False
 

@@ -6,6 +6,8 @@ import pytest
 
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.v1.changes_pb2 import StateResponse
+from keyquorum_runtime.messages import read_answer
 from tests.adversarial.ceremonies.test_false_receipts import worker_of
 from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.support.client_world import job_folder
@@ -67,3 +69,9 @@ async def test_a_nested_answer_fails_no_job(scene, tmp_path, monkeypatch, wrap, 
             (await client.result(job.id, timeout=60)).close()
     finally:
         await worker.close()
+
+
+def test_an_unreadable_answer_is_no_more_than_an_empty_one():
+    whole = StateResponse(statements={"ch-1": b"signed"}).SerializeToString()
+    assert read_answer(StateResponse.FromString, whole).statements == {"ch-1": b"signed"}
+    assert read_answer(StateResponse.FromString, whole + b"\xff") == StateResponse()

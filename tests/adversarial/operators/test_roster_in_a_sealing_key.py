@@ -9,6 +9,7 @@ from keyquorum.cli import run
 from keyquorum.jobs.packed import packing
 from keyquorum_core.encoding import jcs
 from keyquorum_core.ledger.tlog_proof import TlogProof
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import coordinator_pb2 as cpb
 from tests.adversarial.transitions.test_older_results import Site
 from tests.support.ceremonies import Make
@@ -61,6 +62,8 @@ def test_the_courier_does_not_choose_the_roster_of_unpack(tmp_path, monkeypatch,
         run(f"{command} --out {d}/{which} --profile {c.folder}/p.toml --json".split())
         out = capsys.readouterr()
         said[which] = json.loads(out.out), out.err
+    run(f"{command} --out {d}/pinned --profile {c.folder}/p.toml --fingerprint {peek_roster(old).digest}".split())
+    assert f"that fingerprint is of roster {c.roster.version - 1}" in capsys.readouterr().err
     c.close()
     assert not any(shown.get("ledger_decided") for shown, _ in said.values())
     assert ("second history" if change == "witness" else "LEDGER_ORIGIN") in str(said["earlier"])
