@@ -104,6 +104,10 @@ class HeldEpochs:
             else:
                 self._described[name], self.list_of[name] = described, digest
 
+    def describe(self, holds: Callable[[custodian_pb2.DescribeResponse], bool]) -> bool:
+        """Whether this is true of the signed descriptions of a quorum."""
+        return self._is_quorum(tuple(name for name, each in self._described.items() if holds(each)))
+
     def epochs(self) -> dict[_Where, StatedEpoch]:
         """Every epoch that any custodian lists. Its terms are read only if a quorum lists it."""
         versions: dict[_Where, dict[_Facts, dict[str, int]]] = {}

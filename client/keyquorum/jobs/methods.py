@@ -165,7 +165,8 @@ class JobMethods:
             with closing(epoch):
                 with connection.waiting(end or time.time() + DEFAULT_WINDOW):
                     await epoch.at_hand()
-                    settings = replace(settings, regions=await self._regions.spell(connection, settings.regions))
+                    spelled = await self._regions.spell(connection, settings.regions, self._session.profile)
+                    settings = replace(settings, regions=spelled)
                     settings = await resolve(self._session, settings)
                     settings = await GrantMethods(self._session).for_grants(found, settings)
                 order = _Order(found, settings, [Path(each) for each in statements], start, end, priority, name, report)

@@ -1,23 +1,29 @@
 """Spells a job's regions as the cluster's inventory does, and warns about regions without a machine.
 
-Custodians compare regions exactly. The coordinator reports the names, and is not trusted: it can only choose the letter
-case of a region that the owner named.
+Custodians compare regions exactly. The coordinator's list only suggests another spelling. A quorum must confirm it,
+because ``ca`` and ``CA`` can be different places.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable
+from functools import partial
 
 from keyquorum.cluster.arguments import wrong
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.held_epochs import HeldEpochs
+from keyquorum.cluster.profile import Profile
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.v1.custodian_pb2 import DescribeResponse
 from keyquorum_runtime.rpc.claimed import hint
 
 __all__ = ["Regions"]
@@ -33,17 +39,30 @@ class Regions:
 
     def __init__(self) -> None:
         self._known: list[str] = []
+        self._confirmed: set[tuple[str, str]] = set()
         self._asked = -math.inf
 
-    async def spell(self, connection: Connection, given: Iterable[str]) -> tuple[str, ...]:
+    async def spell(
+        self, connection: Connection, given: Iterable[str], profile: Profile | None = None
+    ) -> tuple[str, ...]:
         """The regions for the manifest. Raises :class:`MalformedError` for a text that cannot be a region."""
         if time.monotonic() - self._asked > _KEEP_SECONDS:
+            self._confirmed.clear()
             try:
                 self._known = await _agreed(connection)
             except KeyquorumError as error:  # the job does not need this hint
                 _LOG.warning("the cluster's regions could not be read: %s", error.message)
             self._asked = time.monotonic() if self._known else -math.inf
-        regions = tuple(dict.fromkeys(map(self._spelled, given)))
+        pairs = [self._spelled(each) for each in given]
+        doubted = {(typed, other) for typed, other in pairs if typed != other} - self._confirmed
+        if doubted and profile is not None and profile.roster.cluster_id:
+            reading = await Changes(connection, profile).status((), patient=True, outlook=False)
+            reading.statements.agreed("the regions", lambda each: each.cluster_id)
+            stated = await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})
+            refused = {each for each in doubted if not stated.describe(partial(_replaces, *each))}
+            self._confirmed |= doubted - refused
+            pairs = [(typed, typed if (typed, other) in refused else other) for typed, other in pairs]
+        regions = tuple(dict.fromkeys(other for _, other in pairs))
         if self._known and not set(regions) & set(self._known):
             _LOG.warning(
                 "the cluster has no machine in %s, so the job waits until the operators add one; its regions are: %s",
@@ -52,12 +71,18 @@ class Regions:
             )
         return regions
 
-    def _spelled(self, region: str) -> str:
+    def _spelled(self, region: str) -> tuple[str, str]:
+        """The region as the owner has named it, and as the coordinator spells it."""
         forms = [each for each in (region, region.lower(), region.upper()) if _REGION.fullmatch(each)]
         if not forms or not region.isascii():
             known = f"The cluster's regions are: {', '.join(self._known)}." if self._known else ""
             raise wrong("a region", "2 to 32 letters, digits or hyphens, such as eu, DE or us-east-1", region, known)
-        return next((each for each in forms if each in self._known), forms[0])
+        return forms[0], next((each for each in forms if each in self._known), forms[0])
+
+
+def _replaces(typed: str, other: str, described: DescribeResponse) -> bool:
+    # A full list may have been cut off before the typed name.
+    return other in described.regions and typed not in described.regions and len(described.regions) < _MOST
 
 
 async def _agreed(connection: Connection) -> list[str]:
