@@ -30,7 +30,16 @@ from keyquorum_runtime.timestamps import LAST_SECOND, moment, utc
 from keyquorum_runtime.tls.certificates import dates_of, name_of
 from keyquorum_runtime.tls.pairs import is_one_of
 
-__all__ = ["NOT_SHOWABLE", "certificate_facts", "changes", "differences", "is_showable", "names_keys_of", "removals"]
+__all__ = [
+    "NOT_SHOWABLE",
+    "certificate_facts",
+    "changes",
+    "differences",
+    "is_showable",
+    "key_changes",
+    "names_keys_of",
+    "removals",
+]
 
 NOT_SHOWABLE: Final = "! NOT SHOWABLE: its text would be far larger than the document itself. Refuse it."
 """The only line for a document above the budget."""
@@ -137,6 +146,12 @@ def changes(before: Roster | None, after: Roster) -> list[str]:
     if before is None:
         return _compared({}, dict(_members(after)))
     return _compared(dict(_members(before)), dict(_members(after))) + _other_roster_changes(before, after)
+
+
+def key_changes(before: CeremonyPlan, after: CeremonyPlan) -> list[str]:
+    """The changes between two plans. A plan leaves out some false values, so only this shows their removal."""
+    old, new = (dict(_flat("", json.loads(each.to_payload()))) for each in (before, after))
+    return _compared(old, new)
 
 
 def names_keys_of(roster: Roster, request: JoinRequest) -> bool:

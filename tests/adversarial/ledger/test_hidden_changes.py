@@ -244,6 +244,13 @@ def test_a_plan_names_a_proposal_that_the_file_no_longer_has(scene, capsys):
     assert "You have signed members, version 2, and it can still come into force" in capsys.readouterr().err
 
 
+def test_a_plan_names_a_roster_that_the_file_no_longer_has(scene, capsys):
+    declared = {"owners": scene.words("alice", "mallory"), "classifications": ["research", "medical"]}
+    scene.apply(operators=scene.words("olga", "per"), **declared)
+    cluster_plan._note_signed(scene.inbox("olga").view(), scene.plan(operators=scene.words(*OPERATORS), **declared))
+    assert "You have signed roster" in capsys.readouterr().err
+
+
 def test_a_plan_names_a_signed_proposal_whose_predecessor_is_withheld(scene, monkeypatch, capsys):
     first = with_bob(scene, scene.board.register.accepted[MEMBERS])
     second = Document.peek(with_bob(scene, Document.peek(first)))

@@ -18,6 +18,8 @@ from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.admin.operators.lineage import is_too_late
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.files.profiles import find_profile
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.ceremony.states import MAKING
 from keyquorum_core.changes.agreement import Confirmation
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, peek_payload, peek_type, sign
@@ -36,7 +38,7 @@ from keyquorum_core.joining.sponsor import sponsor_words
 from keyquorum_core.joining.words import parse_words
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
 from keyquorum_core.revocations import Revocations, check_dates
-from keyquorum_runtime.joining.differences import is_showable
+from keyquorum_runtime.joining.differences import is_showable, key_changes
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.timestamps import utc
@@ -135,7 +137,21 @@ class Inbox:
     def _judged(self, view: OperatorView, item: Item) -> Item:
         if item.kind == REQUEST or not item.missing or item.state == "superseded" or not item.showable:
             return item
-        return replace(item, consequences=self.consequences([view.documents[item.digest]], view))
+        document = view.documents[item.digest]
+        changes = (*item.changes, *self._key_changes(document))
+        return replace(item, changes=changes, consequences=self.consequences([document], view))
+
+    def _key_changes(self, order: Document) -> list[str]:
+        """What an order for a key's next epoch changes, compared with the certificate that it names."""
+        plan = order.content
+        if not isinstance(plan, CeremonyPlan) or plan.kind not in MAKING or not plan.certificate:
+            return []
+        for key in (each.record for each in self._holdings().keys if each.record):
+            # Custodians refuse the order unless this is their newest certificate, so its source does not matter.
+            if key.certificate_sha256 == plan.certificate:
+                lines = key_changes(replace(plan, suite=key.suite, policy=key.policy, quorum=key.quorum), plan)
+                return [f"  Compared with epoch {key.epoch}, it changes{':' if lines else ' no setting.'}", *lines]
+        return ["! Its changes to the key are NOT shown. Compare it with `keyquorum key show`."]
 
     def sign(self, digest: str, words: str = "") -> Item:
         """Signs a document, and returns its new state. A request needs its ``words``, and becomes a list of members.

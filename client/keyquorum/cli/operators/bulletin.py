@@ -205,6 +205,7 @@ def show_order(order: bytes, signed: list[str] | None, as_json: bool) -> None:
             ("quorum", plan.quorum.words()),
             ("suite", plan.suite),
             *policy_rows(plan.policy),
+            *(() if plan.policy.recoverable else [("recoverable", "no")]),
             ("certificate", plan.certificate or "-"),
             ("roster", plan.roster_digest),
             ("sha256", plan.digest),

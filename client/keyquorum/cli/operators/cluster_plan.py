@@ -217,6 +217,8 @@ def _unchanged(
 
 def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:
     """A signature cannot be taken back, so a file that is changed back does not end a proposal."""
+    from keyquorum_core.joining.documents import ROSTER
+
     slots = {each.slot for each in planned}
     signed = [
         ("You have", each)
@@ -225,6 +227,9 @@ def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:
     ]
     # No plan replaces a withheld document whose section has been taken out of the file.
     signed += [("Enough operators have", each) for each in view.register.accepted.values() if view.can_enter(each)]
+    for each in () if ROSTER in slots else view.signed(ROSTER):
+        if each.version > view.complete_version(ROSTER):
+            output.note(f"You have signed {each.title}, and it can still come into force. Ask the others not to sign.")
     for who, each in signed:
         if each.kind in _IN_FILE and each.slot not in slots:
             output.note(
