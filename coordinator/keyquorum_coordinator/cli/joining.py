@@ -179,5 +179,8 @@ def trust(
         sponsor = found.request
         if board.register.roster is not None and board.memory.sponsor != sponsor:
             raise StateError(Reason.STATE, "this coordinator has a roster already. Only its operators can change it")
+        known = {each.digest for each in board.register.history()}
+        if known and found.roster and found.roster not in known:
+            raise StateError(Reason.STATE, "these words are of a roster that this coordinator does not serve")
         board.memory.trust(sponsor, found.roster)
         typer.echo(f"This coordinator will serve the roster that {sponsor} signs.")

@@ -68,6 +68,8 @@ class Register:
         newest_first = sorted(copies.values(), key=lambda each: each[0].rank, reverse=True)
         rosters = [each for each in newest_first if each[0].kind == ROSTER]
         self._shown = {each[0].digest: each[0].roster for each in rosters}  # NOT VERIFIED
+        self.misses_sponsor = False
+        """Whether the member had a chain before the words were typed, and it does not lead to their roster."""
         self._read_rosters(rosters, sponsor)
         self.proposals = [each for each in self.proposals if now < each.expires_at]
         self.authority = self.roster or next((each.roster for each in self.proposals), None)
@@ -204,6 +206,13 @@ class Register:
 
     def _read_rosters(self, rosters: _Copies, sponsor: Sponsor | None) -> None:
         if self.chain:
+            # The chain can be older than the words, and operators who have left since can continue it.
+            if sponsor and not sponsor.is_reached and all(each.digest != sponsor.roster for each in self.history()):
+                chain, _ = _followed(self.chain, self._without_forks(rosters, sponsor.roster))
+                self.misses_sponsor = all(each.digest != sponsor.roster for each in chain)
+                if self.misses_sponsor:
+                    return
+                self.chain = chain
             self.chain, self.proposals = _followed(self.chain, rosters)
         elif sponsor is not None:
             identity = sponsor.request.person[1]

@@ -32,12 +32,14 @@ def sponsor_words(operator: JoinRequest, roster: str) -> str:
 class Sponsor:
     """The operator whose words a member typed, and the digest of the ``roster`` that these words cover.
 
-    ``asked_at`` is when the member made its own request, in unix seconds.
+    ``asked_at`` is when the member made its own request, in unix seconds. ``is_reached`` is false from when the
+    words are typed until the member's chain has that roster.
     """
 
     request: JoinRequest
     roster: str = ""
     asked_at: int = 0
+    is_reached: bool = True
 
     def may_begin_with(self, first: Roster) -> bool:
         """Whether a chain may begin with ``first``. Words without a roster count only while a cluster is founded."""

@@ -46,7 +46,8 @@ def introduce(member: Member, words: str) -> None:
             say(error.for_people())
         else:
             member.memory.trust(sponsor.request, sponsor.roster)
-            say(f"This {member.request.role} trusts the roster that {sponsor.request} signs.")
+            if not member.learn().misses_sponsor:
+                say(f"This {member.request.role} trusts the roster that {sponsor.request} signs.")
             return
 
 

@@ -73,9 +73,10 @@ class JoiningStore:
         return int(self.get("asked_at") or time.time())
 
     def trust(self, sponsor: JoinRequest, roster: str = "") -> None:
-        """Sets the operator, and the digest of the roster, that select the chain of rosters. It has no effect once a
-        roster is in force."""
-        self.note(sponsor=sponsor.encode(), roster=roster.encode(), asked_at=b"%d" % self.asked_at)
+        """Sets the operator, and the digest of the roster, that select the chain of rosters. An earlier chain grows
+        only if it leads to that roster."""
+        digest = roster.encode()
+        self.note(sponsor=sponsor.encode(), roster=digest, unreached=digest, asked_at=b"%d" % self.asked_at)
 
     def items(self) -> list[bytes]:
         with self._transaction() as database:
@@ -97,7 +98,7 @@ class JoiningStore:
         """
         own, operator, now = self.request, self.sponsor, int(time.time())
         roster, asked_at = self.get("roster").decode(), int(self.get("asked_at") or 0)
-        sponsor = None if operator is None else Sponsor(operator, roster, asked_at)
+        sponsor = None if operator is None else Sponsor(operator, roster, asked_at, not self.get("unreached"))
         with self._transaction() as database:
             before = set(database.execute("SELECT settled, data FROM items"))
             settled = [data for is_settled, data in before if is_settled]
@@ -113,6 +114,8 @@ class JoiningStore:
                 later = {each.envelope for each in register.chain if each.version >= version}
                 settled = [*(each for each in settled if each not in later), installed]
                 register = Register(own.cluster, sponsor, settled, others, now)
+            if sponsor and not sponsor.is_reached and register.chain and not register.misses_sponsor:
+                database.execute("DELETE FROM notes WHERE name = 'unreached' AND value = ?", (roster.encode(),))
             requests = register.requests.values() if strangers else [own, *register.admitted()]
             requests = [*requests, *register.admitted(members=keep or {})]
             after = {(1, each) for each in register.settled()}

@@ -79,7 +79,8 @@ def offline(
     if operators is not None:
         key.require_fingerprint(operators)
     if (operators or "").replace(" ", "") != key.fingerprint:
-        # A fingerprint of release 0.2 does not cover the custodians' keys, so it cannot replace the profile's roster.
+        # A fingerprint of release 0.2 does not cover the custodians' keys, so the profile's roster counts too.
+        # A profile says nothing about a cluster with another name.
         if loaded is not None and (operators is None or loaded.cluster == key.roster.cluster):
             key.require_roster(loaded.roster, loaded.earlier)
             # Anyone can put an earlier roster into the file, with a replaced witness or an abandoned log.
