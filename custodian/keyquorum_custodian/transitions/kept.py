@@ -238,7 +238,8 @@ class Kept:
                 with suppress(MalformedError, RefusedError):
                     check_follows(lost, new := REVOCATIONS.read(peek_bulletin(change.content)))
                     # The coordinator could enter a withheld lift that the kept list has made void. Lists keep lifts.
-                    if all(lift.at > signed.issued_at for name, lift in new.lifted.items() if name in lost.revoked):
+                    after = max(since, signed.issued_at)  # operators' clocks differ
+                    if all(lift.at > after for name, lift in new.lifted.items() if name in lost.revoked):
                         return True
             change = log.at(_REVOKED, change.index)
         return False

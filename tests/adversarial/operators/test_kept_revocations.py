@@ -94,3 +94,23 @@ def test_it_outlasts_a_lift_that_was_signed_before_it(world, repeated):
     assert answer(world) is Reason.REVOKED
     enter(c, again := revoke(world, other, world.thief), revoke(world, again, world.thief, lift=True))
     assert answer(world) == "ok"
+
+
+def test_it_outlasts_an_earlier_lift_whose_clock_was_a_minute_ahead(world):
+    c = world.committee
+    enter(c, first := revoke(world, None, world.thief))
+    c.clock.now += 60
+    withheld = revoke(world, first, world.thief, lift=True)
+    c.clock.now -= 60
+    before = list(c.ledger.contents)
+    world.miss_decisions()
+    enter(c, again := revoke(world, first, world.thief, again=True))
+    assert in_force(world, again)
+    c.clock.now += 600
+    world.continues(*before)
+    enter(c, withheld)
+    assert answer(world) is Reason.REVOKED
+    enter(c, other := revoke(world, withheld, Y))
+    assert answer(world) is Reason.REVOKED, "an unrelated revocation has ended it"
+    enter(c, last := revoke(world, other, world.thief), revoke(world, last, world.thief, lift=True))
+    assert answer(world) == "ok"
