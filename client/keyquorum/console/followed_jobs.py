@@ -55,6 +55,8 @@ class Followed:
             # The coordinator could deny the result at first, so that a cut log is marked as verified.
             if self._tail.endswith(UNFINISHED) and not result.log.endswith(UNFINISHED):
                 raise RefusedError(Reason.STATE, "the coordinator withheld the end of this log", next_step=_AGAIN)
+            # The coordinator could run the job twice, and answer with another run than for the log.
+            self._tail, self.skipped = result.log[-_LOG_BYTES:], max(0, len(result.log) - _LOG_BYTES)
             self.result = result
         except KeyquorumError as error:
             self.error = error

@@ -45,7 +45,9 @@ class Regions:
     async def spell(
         self, connection: Connection, given: Iterable[str], profile: Profile | None = None
     ) -> tuple[str, ...]:
-        """The regions for the manifest. Raises :class:`MalformedError` for a text that cannot be a region."""
+        """The regions for the manifest. Raises :class:`MalformedError` for a text that cannot be a region.
+
+        Only programs of release 0.2 leave out ``profile``. They get the coordinator's spelling."""
         if time.monotonic() - self._asked > _KEEP_SECONDS:
             self._confirmed.clear()
             try:

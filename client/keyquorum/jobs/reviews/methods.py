@@ -153,10 +153,13 @@ class ReviewMethods:
         await publish_mailbox(self._session)
         for each in await self._review_items():
             decision, answer = Decision.peek(each.decision) if each.decision else None, ""
-            if decision and each.sender == me.name:
-                request = GrantRequest.open(each.request)
+            request = None if JOB_ID.fullmatch(each.id) and not each.request else GrantRequest.open(each.request)
+            # The coordinator could list the caller's request as another's or as a result, so that nothing is verified.
+            if request and (request.id, request.sender, request.owner) != (each.id, each.sender, each.owner):
+                raise RefusedError(Reason.DIGEST, "the coordinator lists a request with another id, sender or owner")
+            if request and decision and request.sender == me.name:
                 # The coordinator could name its own key as the owner's, in a request that it made.
-                if (request.sender_identity, request.id) != (me.identity.public, each.id):
+                if request.sender_identity != me.identity.public:
                     raise RefusedError(Reason.DIGEST, "the coordinator lists a request that you did not sign")
                 signers = {request.owner: request.owner_identity}
                 decision = Decision.among([each.decision], request.digest, me.name, signers).get(request.owner)
