@@ -183,4 +183,5 @@ def trust(
         if known and found.roster and found.roster not in known:
             raise StateError(Reason.STATE, "these words are of a roster that this coordinator does not serve")
         board.memory.trust(sponsor, found.roster)
+        board.memory.note(unreached=b"")  # its chain is empty, or has that roster
         typer.echo(f"This coordinator will serve the roster that {sponsor} signs.")

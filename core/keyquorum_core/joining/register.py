@@ -193,23 +193,27 @@ class Register:
         pinned = sponsor.request.text("roster")
         return [each for digest, each in self._shown.items() if digest == pinned or each.version == 1]
 
+    def _lineage(self, digest: str) -> set[str]:
+        """This roster's digest and those of its predecessors, as far as they were shown."""
+        found = set()
+        while digest in self._shown:
+            found.add(digest)
+            digest = self._shown[digest].previous
+        return found
+
     def _without_forks(self, rosters: _Copies, present: str) -> _Copies:
         """The roster with the digest ``present``, those before it, and all with higher versions."""
         if present not in self._shown:
             return []
-        before, digest = set(), present
-        while digest in self._shown:
-            before.add(digest)
-            digest = self._shown[digest].previous
-        version = self._shown[present].version
+        before, version = self._lineage(present), self._shown[present].version
         return [each for each in rosters if each[0].digest in before or each[0].version > version]
 
     def _read_rosters(self, rosters: _Copies, sponsor: Sponsor | None) -> None:
         if self.chain:
             # The chain can be older than the words, and operators who have left since can continue it.
-            if sponsor and not sponsor.is_reached and all(each.digest != sponsor.roster for each in self.history()):
+            if sponsor and not sponsor.is_reached and sponsor.roster not in self._lineage(self.chain[-1].digest):
                 chain, _ = _followed(self.chain, self._without_forks(rosters, sponsor.roster))
-                self.misses_sponsor = all(each.digest != sponsor.roster for each in chain)
+                self.misses_sponsor = sponsor.roster not in self._lineage(chain[-1].digest)
                 if self.misses_sponsor:
                     return
                 self.chain = chain

@@ -33,7 +33,7 @@ class Sponsor:
     """The operator whose words a member typed, and the digest of the ``roster`` that these words cover.
 
     ``asked_at`` is when the member made its own request, in unix seconds. ``is_reached`` is false from when the
-    words are typed until the member's chain has that roster.
+    words are typed until the member has joined through that roster.
     """
 
     request: JoinRequest

@@ -75,7 +75,8 @@ def join(
     from keyquorum_custodian.server.launch import become
     from keyquorum_custodian.trust.delivery import Delivery
     from keyquorum_runtime.disk.files import read_bytes
-    from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission
+    from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_words
+    from keyquorum_runtime.joining.install import content_of
     from keyquorum_runtime.joining.member import check_same, listen_for, make_request, open_link
     from keyquorum_runtime.joining.moving import coordinator_address, look_for_move
     from keyquorum_runtime.system.process import harden
@@ -120,8 +121,10 @@ def join(
         joined = delivery.member.memory.get("joined")
         if update or not joined:
             delivery.choose(accept)
-        if not joined:
-            introduce(delivery.member, words)
+        if joined:
+            warn_of_words(delivery.member.memory, words)
+        else:
+            introduce(delivery.member, words, content_of(config.path(config.roster)))
             wait_for_admission(delivery.member, lambda: _install(delivery))
         if config.connect_to:
             look_for_move(directory, directory / CONFIG_NAME, "connect_to", listed=True)
@@ -143,7 +146,7 @@ def _install(delivery: Delivery) -> str:
     if delivery.waiting():
         return f"your review. In another terminal, run `keyquorum-custodian review --dir {member.folder}`"
     delivery.install()
-    member.memory.note(joined=b"yes")
+    member.memory.note_joined()
     return ""
 
 

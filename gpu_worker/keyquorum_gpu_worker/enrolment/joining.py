@@ -16,12 +16,12 @@ from keyquorum_gpu_worker.evidence.inspection import made_document, shown
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining import install
-from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission
+from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_words
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import look_for_move
 
-__all__ = ["evidence_sections", "hardware_of", "join_cluster", "simulate", "write_folder"]
+__all__ = ["evidence_sections", "hardware_of", "installed_roster", "join_cluster", "simulate", "write_folder"]
 
 _SECTIONS: Final = {
     "development": b'[development]\ndir = "platform"\n',
@@ -39,7 +39,9 @@ def join_cluster(link: str, folder: Path, name: str, evidence: str, words: str) 
         check_same(folder, f"{config.name} of {config.cluster}", f"{name} of {found.cluster}")
     if memory.begun and is_pool(memory.request):
         check_same(folder, "a pool, or one of its replicas", "a single worker")
-    if not memory.get("joined"):
+    if memory.get("joined"):
+        warn_of_words(memory, words)
+    else:
         sections = evidence_sections(evidence)
         if not memory.begun:
             make_folder(folder)
@@ -52,7 +54,7 @@ def join_cluster(link: str, folder: Path, name: str, evidence: str, words: str) 
             make_request(folder, found, "worker", name, parts)
         check_same(folder, memory.get("evidence").decode(), sections.decode(errors="replace"))
         member = Member(folder)
-        introduce(member, words)
+        introduce(member, words, installed_roster(folder))
         wait_for_admission(member, lambda: _install(member, sections))
     look_for_move(folder, folder / CONFIG_NAME)
     say(f"Worker {name} has joined.")
@@ -86,8 +88,13 @@ def hardware_of(sections: bytes, folder: Path) -> bytes:
     return json.dumps({kind: [each] for kind, each in found.items() if each.strip("0")}).encode()
 
 
+def installed_roster(folder: Path) -> bytes:
+    """The roster that the worker uses. It is empty if the folder has no configuration yet."""
+    return install.content_of(load_config(folder).roster) if (folder / CONFIG_NAME).exists() else b""
+
+
 def _install(member: Member, sections: bytes) -> str:
-    folder, register = member.folder, member.learn()
+    folder, register = member.folder, member.learn(installed_roster(member.folder))
     if text := install.lacking(register, member.request):
         return text
     tls = "" if (folder / CONFIG_NAME).exists() else install.install_certificate(member)
@@ -102,4 +109,8 @@ def write_folder(member: Member, register: Register, name: str, tls: str, sectio
         install.install_roster(register, folder / "roster.json", folder / "operators.json")
         settings = install.caller_settings(register, member.board.moved_to) + tls
         replace_file(folder / CONFIG_NAME, f'name = "{name}"\n{settings}\n'.encode() + sections)
-    member.memory.note(joined=b"yes")
+    elif member.memory.get("unreached"):
+        # The board could fail from now on, so that the worker would keep its former operators.
+        config = load_config(folder)
+        install.install_roster(register, config.roster, config.operators)
+    member.memory.note_joined()

@@ -14,8 +14,15 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, Unavaila
 from keyquorum_core.joining.link import Link
 from keyquorum_core.joining.pools import is_pool, replicas_in
 from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_gpu_worker.config import CONFIG_NAME
-from keyquorum_gpu_worker.enrolment.joining import evidence_sections, hardware_of, simulate, write_folder
+from keyquorum_gpu_worker.enrolment.joining import (
+    evidence_sections,
+    hardware_of,
+    installed_roster,
+    simulate,
+    write_folder,
+)
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining import install
@@ -58,14 +65,15 @@ def join_as_pool(link: str, folder: Path, name: str, evidence: str, words: str) 
     make_folder(secret)
     for each, data in files.items():
         replace_file(secret / each, data, mode=0o600)
-    memory.note(joined=b"yes")
+    memory.note_joined()
     say(f"Pool {name} has joined. Its replicas {name}-0, {name}-1, … join with --pool-secret {secret}")
 
 
 def join_as_replica(link: str, secret: Path, folder: Path, name: str, evidence: str) -> None:
     """Returns when the worker can run. ``link`` is empty, or has a newer address of the board than the secret.
 
-    A replica that has joined before follows a replaced secret, and starts also while the board is away.
+    A replica that has joined before follows a replaced secret. It starts also while the board is away, unless that
+    secret has another roster.
     """
     pool, notes = _read_secret(secret, link)
     memory, sections = JoiningStore(folder), evidence_sections(evidence)
@@ -89,6 +97,9 @@ def join_as_replica(link: str, secret: Path, folder: Path, name: str, evidence: 
             replace_file(folder / "platform" / each, read_bytes(secret / each, "the pool's simulated chip"), mode=0o600)
     say(f"The hardware of this machine, which the inventory must list: {hardware_of(sections, folder).decode()}")
     csr = memory.get("csr") or install.signing_request(folder, "worker", name)
+    # Operators who have left before a new secret was made can continue the replica's chain.
+    if notes[_ROSTER] != memory.get(_ROSTER):
+        notes["unreached"] = notes[_ROSTER]
     memory.note(**notes, replica=name.encode(), csr=csr, evidence=sections)
     member = Member(folder)
 
@@ -97,6 +108,9 @@ def join_as_replica(link: str, secret: Path, folder: Path, name: str, evidence: 
             return _install(member, name, csr, sections)
         except UnavailableError as error:
             if not memory.get("joined"):
+                raise
+            # The board could stay away, so that the replica keeps operators who left before its secret was made.
+            if memory.get("unreached").decode() not in ("", peek_roster(installed_roster(folder)).digest):
                 raise
             say(f"Starting with the present certificate, because {error.message}.")
             return ""
@@ -151,7 +165,7 @@ def _install(member: Member, name: str, csr: bytes, sections: bytes) -> str:
             f"the coordinator does not know this secret of pool {pool.name}",
             next_step="The operators have ended or replaced the pool. Ask them, and use the present secret.",
         ) from None
-    register = member.learn()
+    register = member.learn(installed_roster(folder))
     if text := install.lacking(register, pool):
         return text
     if replicas_in(register.members()).get(name) != pool.digest:

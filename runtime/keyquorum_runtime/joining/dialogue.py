@@ -6,15 +6,18 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
 from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.joining.sponsor import sponsor_words
 from keyquorum_core.joining.words import parse_words
 from keyquorum_runtime.joining.member import Member
+from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["introduce", "say", "show_words", "wait_for", "wait_for_admission"]
+__all__ = ["introduce", "say", "show_words", "wait_for", "wait_for_admission", "warn_of_words"]
 
 _POLL_SECONDS: Final = 1.0
 _PASSING: Final = (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.NOT_YET_VALID)
@@ -28,27 +31,39 @@ def show_words(request: JoinRequest) -> None:
     say(f"The words of {request} in cluster {request.cluster}. Read them out on the telephone:\n\n  {request.words}\n")
 
 
-def introduce(member: Member, words: str) -> None:
+def introduce(member: Member, words: str, installed: bytes = b"") -> None:
     """Sends the request, shows its words, and takes the sponsor's ``words``. Asks for them if they are needed.
 
     The sponsor's words are typed and never shown, so that they cannot be confirmed without a comparison.
+    ``installed`` is the roster that the member uses already.
     """
     member.look()
     show_words(member.request)
     while words or member.memory.sponsor is None:
         typed = words or _ask()
         try:
-            member.look()
-            sponsor = member.learn().find_sponsor(parse_words(typed, "the operator"), member.memory.asked_at)
+            shown = member.memory.peek(member.look())
+            sponsor = shown.find_sponsor(parse_words(typed, "the operator"), member.memory.asked_at)
         except KeyquorumError as error:
             if words or not sys.stdin.isatty():
                 raise
             say(error.for_people())
         else:
             member.memory.trust(sponsor.request, sponsor.roster)
-            if not member.learn().misses_sponsor:
+            if not sponsor.roster and (shown.chain or installed):
+                say("These words cover no roster, so they do not confirm the one in this folder.")
+            elif not member.learn(installed).misses_sponsor:
                 say(f"This {member.request.role} trusts the roster that {sponsor.request} signs.")
             return
+
+
+def warn_of_words(memory: JoiningStore, words: str) -> None:
+    """Says that a server that has joined takes no other words. An error would stop a server that works."""
+    sponsor = memory.sponsor
+    with suppress(KeyquorumError):
+        words = parse_words(words, "the operator")
+    if words and sponsor and words != sponsor_words(sponsor, memory.get("roster").decode()):
+        say("WARNING: --words is NOT used after joining. Compare the digest of roster.json with an operator.")
 
 
 def _ask() -> str:

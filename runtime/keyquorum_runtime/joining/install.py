@@ -40,7 +40,10 @@ def lacking(register: Register, own: JoinRequest) -> str:
     if register.roster is None:
         return "no roster has the signatures of your operator and of enough others"
     if register.misses_sponsor:
-        return "this folder's rosters do not lead to your operator's, and may be false. Join in a new folder"
+        return (
+            "this folder's rosters do not lead to your operator's, and may be false. Install the present one by hand,"
+            " or join in a new folder"
+        )
     if register.members().get(str(own), own.digest) != own.digest:
         return f"the operators have admitted ANOTHER {own}. Call them, or join with another name"
     if own not in register.admitted() or register.accepted[MEMBERS] not in register.in_force(int(time.time())):

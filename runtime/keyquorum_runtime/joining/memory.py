@@ -75,8 +75,18 @@ class JoiningStore:
     def trust(self, sponsor: JoinRequest, roster: str = "") -> None:
         """Sets the operator, and the digest of the roster, that select the chain of rosters. An earlier chain grows
         only if it leads to that roster."""
-        digest = roster.encode()
+        digest = roster.encode() or self.get("unreached")  # founding words must not undo later ones
         self.note(sponsor=sponsor.encode(), roster=digest, unreached=digest, asked_at=b"%d" % self.asked_at)
+
+    def note_joined(self) -> None:
+        """The member uses the roster of its words, or a later one. From now on, one from its own operator wins."""
+        self.note(joined=b"yes", unreached=b"")
+
+    def peek(self, offered: Iterable[bytes]) -> Register:
+        """A register in which to look up words. Stores nothing, because only the words say which rosters are true."""
+        with self._transaction() as database:
+            settled = [data for (data,) in database.execute("SELECT data FROM items WHERE settled")]
+        return Register(self.request.cluster, None, settled, [*self.items(), *offered], int(time.time()))
 
     def items(self) -> list[bytes]:
         with self._transaction() as database:
@@ -114,8 +124,6 @@ class JoiningStore:
                 later = {each.envelope for each in register.chain if each.version >= version}
                 settled = [*(each for each in settled if each not in later), installed]
                 register = Register(own.cluster, sponsor, settled, others, now)
-            if sponsor and not sponsor.is_reached and register.chain and not register.misses_sponsor:
-                database.execute("DELETE FROM notes WHERE name = 'unreached' AND value = ?", (roster.encode(),))
             requests = register.requests.values() if strangers else [own, *register.admitted()]
             requests = [*requests, *register.admitted(members=keep or {})]
             after = {(1, each) for each in register.settled()}

@@ -53,7 +53,7 @@ def test_the_console_shows_a_verified_outcome_with_the_log_of_its_own_run(stage,
             alice.client.result(job, timeout=40).close()
         with contextlib.closing(sqlite3.connect(stage.layout.coordinator / "coordinator.db", timeout=30)) as db, db:
             for table in ("artifact_parts", "artifacts"):
-                db.execute(f"DELETE FROM {table} WHERE job_id = ? AND kind != 'bundle'", (job,))
+                db.execute(f"DELETE FROM {table} WHERE job_id = ? AND kind != 'bundle'", (job,))  # noqa: S608
             db.execute("UPDATE jobs SET state = 'ready', statement = NULL, ready_at = 1 WHERE job_id = ?", (job,))
         alice.client.result(alice.client.submit(folder, key=KEY), timeout=40).close()  # wakes the queue
         eventually(lambda: alice.client.job(job).state == "completed", "the second run ends")

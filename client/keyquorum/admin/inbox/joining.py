@@ -52,14 +52,15 @@ def update_profile(member: Member, profile: Path) -> Register:
     follow_move(member, profile)
     pinned = load_profile(profile, expired=True) if profile.exists() else None
     register = member.learn(pinned.roster_envelope if pinned else b"")
-    if pinned is not None:
+    if pinned is not None and not register.misses_sponsor:
         newer = [each for each in register.chain if each.version > pinned.roster.version]
         if newer and newer[-1].issued_at <= time.time():
             follow_profile(profile, [each.envelope for each in newer])
-    if not member.memory.get("joined") and not install.lacking(register, member.request):
+    is_joining = member.memory.get("unreached") or not member.memory.get("joined")
+    if is_joining and not install.lacking(register, member.request):
         if pinned is None:
             _write_profile(member, profile, register)
-        member.memory.note(joined=b"yes")
+        member.memory.note_joined()
     return register
 
 

@@ -72,6 +72,7 @@ def join(
     """
     from keyquorum.admin.inbox.joining import begin, require_not_removed, update_profile
     from keyquorum.cluster.files.keyfiles import passphrase_for
+    from keyquorum.cluster.profile import load_profile
     from keyquorum_runtime.joining.dialogue import introduce, wait_for_admission
     from keyquorum_runtime.joining.install import lacking
 
@@ -88,14 +89,14 @@ def join(
         require_not_removed(member, register)
         text = lacking(register, member.request)
         signs = role == "operator" and any(not each.needs_words for each in inbox_of(path, None).items())
-        return "" if first or signs else text
+        return "" if (first or signs) and not register.misses_sponsor else text
 
     path = _place(profile)
     member = begin(link, path, role, name, passphrase)
     output.note(f"Back up {path.parent} and your passphrase. Your keys cannot be made a second time.")
     if first:
         member.memory.trust(member.request)
-    introduce(member, words)
+    introduce(member, words, load_profile(path, expired=True).roster_envelope if path.exists() else b"")
     wait_for_admission(member, missing)
     if member.memory.get("joined"):
         output.line(f"You have joined {member.request.cluster}. Your profile is {path}")
