@@ -4,4 +4,5 @@
 - ``accomplice``: a custodian that signs false statements for the liar
 - ``stage``: a cluster behind the liar, its people, and what its custodians have on their disks
 - ``scenes``: each method and command, and what must be true if it reports success
+- ``custodian``: the reverse, one lying custodian behind an honest coordinator
 """

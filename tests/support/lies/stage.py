@@ -13,7 +13,7 @@ import sqlite3
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
@@ -260,7 +260,10 @@ def commands() -> dict[str, set[str]]:
 
 
 @contextmanager
-def open_stage(root: Path, setting: Setting = Setting.OWNERS) -> Iterator[Stage]:
+def open_stage(
+    root: Path, setting: Setting = Setting.OWNERS, adapt: Callable[[Cluster], None] = lambda cluster: None
+) -> Iterator[Stage]:
+    """``adapt`` can change the folders and commands of the processes before they start."""
     layout = lay_out(root, custodians=CUSTODIANS, quorum={"at_least": 2})
     for name in ("bob", "carol"):
         _add_owner(layout, name)
@@ -273,6 +276,7 @@ def open_stage(root: Path, setting: Setting = Setting.OWNERS) -> Iterator[Stage]
         )
         for name, _ in CUSTODIANS:
             DocumentReview(custodian_config(layout.custodian(name))).choose("automatic")
+    adapt(cluster)
     with ExitStack() as stack:
         stack.callback(cluster.stop)
         cluster.start(each for each in cluster.processes if each is not cluster.worker or setting is Setting.OWNERS)
