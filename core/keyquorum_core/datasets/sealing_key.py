@@ -129,12 +129,13 @@ def _verify(envelope: bytes, roster: Roster, custodian: str, key_id: str, epoch:
 
 def _require_deciding(quorum: Quorum, signers: Sequence[str]) -> None:
     if not is_deciding(quorum, signers):
+        missing = ", ".join(each for each in quorum.ids if each not in signers)
         raise RefusedError(
             Reason.NO_QUORUM,
             "too few custodians have signed the sealing key",
             expected=f"a deciding set, such as any {decisions(quorum).size} custodians",
             actual=", ".join(signers) or "none",
-            next_step="Export the key again when the other custodians run this release and answer.",
+            next_step=f"Export the key again when the other custodians ({missing}) run this release and answer.",
         )
 
 

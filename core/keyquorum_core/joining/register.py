@@ -74,7 +74,8 @@ class Register:
         self.proposals = [each for each in self.proposals if now < each.expires_at]
         self.authority = self.roster or next((each.roster for each in self.proposals), None)
         """The roster whose operators sign. Before the first one is in force, it is the sponsor's newest draft."""
-        if self.authority is not None:
+        # Operators who have left could sign a version so high that no true one replaces it.
+        if self.authority is not None and not self.misses_sponsor:
             self._read_others([each for each in newest_first if each[0].kind != ROSTER], self.authority, now)
         # A refusal ends with what it refuses. Otherwise short-lived proposals could use up an operator's room.
         present = {*self.requests, *(each.digest for each in (*self.chain, *self.accepted.values()))}
@@ -211,9 +212,9 @@ class Register:
     def _read_rosters(self, rosters: _Copies, sponsor: Sponsor | None) -> None:
         if self.chain:
             # The chain can be older than the words, and operators who have left since can continue it.
-            if sponsor and not sponsor.is_reached and sponsor.roster not in self._lineage(self.chain[-1].digest):
+            if sponsor and not sponsor.is_reached and not _descends(self.chain[-1], sponsor.roster, rosters):
                 chain, _ = _followed(self.chain, self._without_forks(rosters, sponsor.roster))
-                self.misses_sponsor = sponsor.roster not in self._lineage(chain[-1].digest)
+                self.misses_sponsor = not _descends(chain[-1], sponsor.roster, rosters)
                 if self.misses_sponsor:
                     return
                 self.chain = chain
@@ -275,6 +276,20 @@ class Register:
                 self.proposals = [p for p in self.proposals if (p.slot, p.version) != (found.slot, found.version)]
             elif found.signers and now < found.expires_at:
                 self.proposals.append(found)
+
+
+def _descends(last: Document, digest: str, rosters: _Copies) -> bool:
+    """Whether ``last`` has this digest, or follows that roster with the signatures of each predecessor."""
+    copies = {each[0].digest: each for each in rosters}
+    while last.digest != digest:
+        if last.roster.previous not in copies:
+            return False
+        before = copies[last.roster.previous][0]
+        # A worker can skip rosters. So former operators can give it one that only names a true predecessor.
+        if last.verified([before.roster], copies[last.digest]).missing(before.roster):
+            return False
+        last = before
+    return True
 
 
 def _followed(chain: list[Document], rosters: _Copies) -> tuple[list[Document], list[Document]]:

@@ -76,7 +76,9 @@ class JoiningStore:
         """Sets the operator, and the digest of the roster, that select the chain of rosters. An earlier chain grows
         only if it leads to that roster."""
         digest = roster.encode() or self.get("unreached")  # founding words must not undo later ones
-        self.note(sponsor=sponsor.encode(), roster=digest, unreached=digest, asked_at=b"%d" % self.asked_at)
+        # A repeated command must not question a roster that was installed by hand since.
+        unreached = self.get("unreached") if digest == self.get("roster") else digest
+        self.note(sponsor=sponsor.encode(), roster=digest, unreached=unreached, asked_at=b"%d" % self.asked_at)
 
     def note_joined(self) -> None:
         """The member uses the roster of its words, or a later one. From now on, one from its own operator wins."""

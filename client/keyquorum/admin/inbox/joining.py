@@ -56,6 +56,8 @@ def update_profile(member: Member, profile: Path) -> Register:
         newer = [each for each in register.chain if each.version > pinned.roster.version]
         if newer and newer[-1].issued_at <= time.time():
             follow_profile(profile, [each.envelope for each in newer])
+        elif member.memory.get("unreached").decode() in {each.digest for each in newer}:
+            return register  # the profile is still older than the words
     is_joining = member.memory.get("unreached") or not member.memory.get("joined")
     if is_joining and not install.lacking(register, member.request):
         if pinned is None:

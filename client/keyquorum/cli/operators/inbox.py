@@ -73,6 +73,7 @@ def join(
     from keyquorum.admin.inbox.joining import begin, require_not_removed, update_profile
     from keyquorum.cluster.files.keyfiles import passphrase_for
     from keyquorum.cluster.profile import load_profile
+    from keyquorum_core.errors import Reason, RefusedError
     from keyquorum_runtime.joining.dialogue import introduce, wait_for_admission
     from keyquorum_runtime.joining.install import lacking
 
@@ -88,6 +89,8 @@ def join(
         register = update_profile(member, path)
         require_not_removed(member, register)
         text = lacking(register, member.request)
+        if not text and member.memory.get("unreached"):
+            raise RefusedError(Reason.NOT_YET_VALID, "the newest roster has not begun. Check this machine's clock")
         signs = role == "operator" and any(not each.needs_words for each in inbox_of(path, None).items())
         return "" if (first or signs) and not register.misses_sponsor else text
 
