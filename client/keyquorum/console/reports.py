@@ -132,7 +132,7 @@ class Reports:
         canaries = ["canary"]
         with suppress(KeyquorumError):  # the ledger can be read without the coordinator
             status = await (await self._caller.client()).status(patient=False)
-            canaries = [each.key_id for each in status.keys if each.canary]
+            canaries = status.canaries
         who = await asyncio.to_thread(of_profile, self._caller.path)
         source = open_source(who, self._log, ca=self._ca)
         try:

@@ -63,6 +63,7 @@ CREATE TABLE leaf (
     idx INTEGER PRIMARY KEY, type TEXT, time INTEGER, job_id TEXT, key_id TEXT, epoch INTEGER, word TEXT, seat TEXT,
     digest TEXT, development INTEGER, passed INTEGER, version INTEGER, data BLOB
 );
+CREATE TABLE outside AS SELECT * FROM leaf;
 CREATE TABLE refusal (job_id TEXT, intent TEXT, seat TEXT, PRIMARY KEY (job_id, intent, seat)) WITHOUT ROWID;
 CREATE INDEX by_type ON leaf (type, idx);
 """
@@ -98,7 +99,8 @@ class Facts:
     """The leaves of a period, and the jobs of the whole log.
 
     The period is ``begin`` ≤ time < ``end``, in unix seconds. ``before`` and ``after`` count the leaves outside it.
-    Unreadable leaves have no time and always belong to the period.
+    Unreadable leaves have no time and always belong to the period. So do changes between two of its leaves, because
+    the coordinator can give a change any time.
     """
 
     def __init__(self, folder: Path, begin: int, end: int) -> None:
@@ -114,7 +116,7 @@ class Facts:
 
     def add(self, first: int, leaves: tuple[bytes, ...]) -> None:
         """Add consecutive leaves. ``first`` is the index of the first one."""
-        rows, jobs, refusals = [], [], []
+        rows, outside, jobs, refusals = [], [], [], []
         for index, data in enumerate(leaves, first):
             leaf = _read(data)
             if isinstance(leaf, JobSubmitted):
@@ -125,6 +127,8 @@ class Facts:
                 rows.append((index, UNREADABLE, 0, "", "", 0, "", "", "", 0, 0, 0, data))
                 continue
             columns = _columns(leaf)
+            if isinstance(leaf, Change) and not self._begin <= leaf.time < self._end:
+                outside.append((index, *columns, data))
             if columns[1] < self._begin:
                 self.before += 1
             elif columns[1] >= self._end:
@@ -135,6 +139,7 @@ class Facts:
         # Only the first leaf about a job counts, so that later ones can't change the description of earlier releases.
         self._db.executemany("INSERT OR IGNORE INTO job VALUES (?, ?, ?, ?)", jobs)
         self._db.executemany(_INSERT, rows)
+        self._db.executemany(_INSERT.replace("leaf", "outside"), outside)
         self._db.executemany("INSERT OR IGNORE INTO refusal VALUES (?, ?, ?)", refusals)
         self._db.execute("COMMIT")
 
@@ -147,6 +152,7 @@ class Facts:
         def blocks(seats: str | None) -> bool:
             return seats is not None and not quorum.is_qualified(set(quorum.ids) - set(seats.split(",")))
 
+        self._take_enclosed_changes()
         self._db.create_function("blocks", 1, blocks, deterministic=True)
         self._db.create_function("leaf_hash", 1, lambda data: leaf_hash(data).hex(), deterministic=True)
         self._db.execute(
@@ -158,6 +164,19 @@ class Facts:
         self._db.executemany(
             "UPDATE leaf SET type = ? || type WHERE key_id = ?", [(DRILLED, key) for key in self.canaries]
         )
+
+    def _take_enclosed_changes(self) -> None:
+        first, last = self.query("SELECT min(idx), max(idx) FROM leaf WHERE type <> ?", UNREADABLE)[0]
+        self._db.execute("DELETE FROM outside WHERE idx <= ? OR idx >= ?", (first, last))
+        early, late = self.query("SELECT sum(time < ?), sum(time >= ?) FROM outside", self._begin, self._end)[0]
+        self.before, self.after = self.before - int(early), self.after - int(late)
+        # The charts and tables need a time in the period.
+        self._db.execute(
+            "UPDATE outside SET time = "
+            "(SELECT time FROM leaf WHERE idx < outside.idx AND type <> ? ORDER BY idx DESC LIMIT 1)",
+            (UNREADABLE,),
+        )
+        self._db.execute("INSERT INTO leaf SELECT * FROM outside")
 
     def count(self, kind: str) -> int:
         return int(self.query("SELECT count(*) FROM leaf WHERE type = ?", kind)[0][0])

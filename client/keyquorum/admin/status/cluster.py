@@ -117,6 +117,12 @@ class ClusterStatus:
         return "A KEY TAKES NO NEW WORK" if idle else "SOMETHING CANNOT BE RELEASED"
 
     @property
+    def canaries(self) -> list[str]:
+        """The keys whose releases an audit may count as drills."""
+        # In an invented outage, a quorum of an earlier roster could certify a real key as a canary.
+        return sorted({key.key_id for key in self.keys if key.canary and (key.verified or not self.verified)})
+
+    @property
     def not_promised(self) -> tuple[str, ...]:
         """The promises that do not hold yet in an upgraded cluster, with the commands that end this."""
         if not self.verified:

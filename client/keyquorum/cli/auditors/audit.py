@@ -112,7 +112,7 @@ def _canaries(profile: Path | None) -> list[str]:
 
     if profile is not None:
         with suppress(KeyquorumError), output.client_of(profile, None) as client:
-            return [each.key_id for each in client.status(patient=False).keys if each.canary]
+            return client.status(patient=False).canaries
     return ["canary"]
 
 
