@@ -16,7 +16,7 @@ from typing import Final
 
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.inventory import HARDWARE
-from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX, check
+from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX, check, is_printable
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
@@ -257,7 +257,7 @@ def _entry(value: object) -> Revocation:
             actual=ascii(entry.target),
         )
     check(pattern, entry.subject, f"subject of a revoked {entry.target}")
-    if not entry.reason.isprintable() or not entry.reason.strip():
+    if not is_printable(entry.reason) or not entry.reason.strip():
         raise MalformedError(
             Reason.MALFORMED, f"{_WHAT}: an entry has no reason", expected=f"1…{_MAX_REASON} printable characters"
         )

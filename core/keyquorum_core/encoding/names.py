@@ -21,6 +21,7 @@ __all__ = [
     "PRINCIPAL",
     "SHA256_HEX",
     "check",
+    "is_printable",
     "read_aloud",
     "within",
 ]
@@ -37,6 +38,17 @@ MAX_EPOCHS: Final = 100_000
 """The maximum number of epochs in a list of all keys. Destroyed epochs count too."""
 MAX_INTEGER: Final = 2**53 - 1
 """The largest integer that every JSON parser reads exactly (RFC 8785 §3.2.2.3)."""
+
+_UNPRINTABLE: Final = re.compile(
+    r"[\x00-\x1f\x7f-\xa0\xad\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2\u1680\u180e\u2000-\u200f\u2028-\u202f"
+    r"\u205f-\u206f\u3000\ud800-\uf8ff\ufdd0-\ufdef\ufeff\ufff0-\ufffb\ufffe\uffff\U000110bd\U000110cd"
+    r"\U00013430-\U0001343f\U0001bca0-\U0001bca3\U0001d173-\U0001d17a\U000e0000-\U000e00ff\U000f0000-\U0010ffff]"
+)
+
+
+def is_printable(text: str) -> bool:
+    """For texts that another machine reads. ``str.isprintable`` depends on Python's version of Unicode."""
+    return _UNPRINTABLE.search(text) is None
 
 
 def check(pattern: re.Pattern[str], value: str, what: str) -> None:

@@ -14,6 +14,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.encoding.names import is_printable
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 __all__ = ["MAX_NAME", "SEALED_SIZE", "check_name", "open_name", "seal_name"]
@@ -26,7 +27,7 @@ SEALED_SIZE: Final = _NONCE + MAX_NAME + 16
 
 def check_name(name: object) -> str:
     """Returns ``name``. Raises :class:`MalformedError` unless it is one short line of printable text."""
-    if not isinstance(name, str) or not name.isprintable() or not name.strip() or len(name.encode()) > MAX_NAME:
+    if not isinstance(name, str) or not is_printable(name) or not name.strip() or len(name.encode()) > MAX_NAME:
         raise MalformedError(
             Reason.MALFORMED,
             "the job's name is invalid",

@@ -45,7 +45,7 @@ from keyquorum_core.encoding.members import (
     write_given,
     write_members,
 )
-from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX
+from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, is_printable
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
@@ -174,7 +174,7 @@ def _check_path(name: str) -> None:
         or not {"", ".", ".."}.isdisjoint(parts)
         or (size > 255 and any(len(part.encode()) > 255 for part in parts))
         or "\\" in name
-        or not name.isprintable()
+        or not is_printable(name)
     ):
         raise _bad(
             "unsafe subject name",

@@ -26,7 +26,7 @@ from keyquorum_core.encoding.members import (
     texts,
     write_members,
 )
-from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.encoding.names import SHA256_HEX, is_printable
 from keyquorum_core.encoding.strict_json import Fields
 
 __all__ = [
@@ -42,7 +42,7 @@ MAX_PROVENANCE: Final = 64
 """The maximum number of prepared files in a manifest."""
 MAX_COLUMNS: Final = 1024
 _COLUMN: Final = Kind(
-    "1…128 printable characters", lambda value: isinstance(value, str) and 0 < len(value) <= 128 and value.isprintable()
+    "1…128 printable characters", lambda value: isinstance(value, str) and 0 < len(value) <= 128 and is_printable(value)
 )
 _COLUMNS: Final = texts(_COLUMN, MAX_COLUMNS, in_order=False)
 _INPUTS: Final = texts(text(SHA256_HEX), 1024, 1, in_order=False)

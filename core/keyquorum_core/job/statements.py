@@ -31,7 +31,7 @@ from keyquorum_core.encoding.members import (
     texts,
     write_members,
 )
-from keyquorum_core.encoding.names import SHA256_HEX, within
+from keyquorum_core.encoding.names import SHA256_HEX, is_printable, within
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.candidates import Candidate
@@ -151,7 +151,7 @@ _ARTIFACTS: Final = Kind(
 )
 _EXPLANATION: Final = Kind(
     "at most 1024 printable characters",
-    lambda value: isinstance(value, str) and len(value) <= 1024 and value.replace("\n", "").isprintable(),
+    lambda value: isinstance(value, str) and len(value) <= 1024 and is_printable(value.replace("\n", "")),
 )
 
 

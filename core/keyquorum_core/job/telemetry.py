@@ -18,7 +18,7 @@ from typing import Annotated, ClassVar, Final
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding.members import Bool, JobId, JsonRecord, Kind, Sha256, Time, integer, text
-from keyquorum_core.encoding.names import MAX_INTEGER, within
+from keyquorum_core.encoding.names import MAX_INTEGER, is_printable, within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import EncryptingWriter, binding, decrypt_stream
 
@@ -58,7 +58,7 @@ _NUMBER: Final = integer(-MAX_INTEGER)
 def _are_values(values: object) -> bool:
     return isinstance(values, Mapping) and all(
         _NAME.fits(name)
-        and (_NUMBER.fits(value) or (isinstance(value, str) and len(value) <= 256 and value.isprintable()))
+        and (_NUMBER.fits(value) or (isinstance(value, str) and len(value) <= 256 and is_printable(value)))
         for name, value in values.items()
     )
 

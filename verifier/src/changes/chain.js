@@ -59,6 +59,7 @@ export class ChangeChain {
     need(!this.state.has(digest), "ROLLBACK", "the ledger already has this change");
     let effect;
     if (envelope.type === ROSTER) {
+      need(content.length <= 8 * MiB, "TOO_LARGE", "a roster is too large");
       effect = this.#roster(envelope);
     } else if (envelope.type === CERTIFICATE) {
       need(this.state.roster, "ROSTER", "the ledger has no roster yet");

@@ -35,9 +35,18 @@ const SUBJECTS = {
   hardware: is.matching("[^:]+:.+"), measurement: is.matching("[^:]+:[0-9a-f]+"),
 };
 
+const printable = is.printable(1, 400);
+const reason = (value) => printable(value) && value.trim() !== "";
+const pair = (separator, first, second) => (value) => {
+  const parts = is.text(value) ? value.split(separator) : [];
+  return parts.length === 2 && first(parts[0]) && second(parts[1]);
+};
+const isMember = pair(" ", is.oneOf("coordinator", "custodian", "operator", "owner", "worker"), is.name);
+const oldEntry = pair("/", is.name, is.hex(16));
+
 function isRevocations(body) {
   const target = is.oneOf(...Object.keys(SUBJECTS));
-  const entries = is.list(is.object({ at: is.count, reason: is.printable(1, 400), subject: is.text, target }), 0, 65536);
+  const entries = is.list(is.object({ at: is.count, reason, subject: is.text, target }), 0, 65536);
   if (!is.object({ lifted: entries, revoked: entries })(body)) return false;
   const all = [...body.lifted, ...body.revoked];
   const once = new Set(all.map((each) => `${each.target} ${each.subject}`)).size === all.length;
@@ -69,7 +78,9 @@ function revocations(change, state) {
 
 function members(change, state) {
   const { marks } = document(change, state);
-  for (const [member, request] of Object.entries(change.body)) {
+  const listed = Object.entries(change.body);
+  if (!listed.every(([member, request]) => isMember(member) && is.digest(request))) return { marks };
+  for (const [member, request] of listed) {
     const [role, name] = member.split(" ");
     if (role !== "owner") continue;
     const holder = state.get("renamed", name) ?? state.get("named", name);
@@ -92,7 +103,7 @@ function decided(change, state) {
 }
 
 function oldRevocations(change, state) {
-  const required = { custodian: is.custodianId, since: is.count, revoked: is.sorted(is.text, 0, 50_000) };
+  const required = { custodian: is.custodianId, since: is.count, revoked: is.sorted(oldEntry, 0, 50_000) };
   const body = is.members("a custodian's list", change.body, required, { operators_covered: is.oneOf(true) });
   const { custodians, quorum } = state.roster;
   const signer = custodians.get(body.custodian);

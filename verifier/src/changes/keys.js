@@ -143,6 +143,10 @@ function dataNotice(change, state) {
   const { body, owner, signer } = ownerOf(change, state, { notice: shape }, { delegable: true });
   const { notice } = body;
   need(notice.owner === body.owner, "MALFORMED", "the notice is of another owner");
+  const postpones = notice.change === "postpone";
+  need(notice.change === "deregister" || postpones === (notice.files.length === 0), "MALFORMED", "a wrong list of files");
+  const latest = postpones ? Math.floor(notice.number / 1000) + 366 * 86400 : 0;
+  need(notice.until <= latest, "MALFORMED", "the notice's date is too late");
   if (body.delegate) checkDelegatedNotice(state, body, owner, signer);
   const epoch = `${notice.key_id}/${notice.epoch}`;
   need(state.get("epoch", epoch)?.means !== "erased", "KEY_STATE", "the epoch is erased");

@@ -8,7 +8,7 @@ import { mark } from "./state.js";
 
 const id = is.hex(16);
 const INHERITED = ["data-set", "service", "withdrawal", "data-notice"];
-const sentence = is.printable(1, 200);
+const sentence = is.string(1, 200);
 
 /** Checks the body, which has `shape` beside the members of every owner, and that its signer may act for the owner. */
 export function ownerOf(change, state, shape, { delegable = false, more = {} } = {}) {
@@ -19,7 +19,7 @@ export function ownerOf(change, state, shape, { delegable = false, more = {} } =
   need(!body.signer || !body.delegate, "MALFORMED", "a change names both an heir and a delegate");
   const owner = parseIdentity(body.identity);
   const controller = body.signer ? parseIdentity(body.signer) : owner;
-  const signer = body.delegate ? parseIdentity(body.delegate.identity) : controller;
+  const signer = delegable && body.delegate ? parseIdentity(body.delegate.identity) : controller;
   signedBy(change.envelope, signer);
   // A stolen key must not act after its revocation, nor after its name has passed on.
   need(!state.isRevoked(controller.fingerprint), "REVOKED", "the owner is revoked");
@@ -120,14 +120,25 @@ function withdrawal(change, state) {
   return { free: true, timeless: true, marks };
 }
 
+const EVERYONE = ["*", "repo:*", "system:*", "system:serviceaccount:*", "spiffe:*", "spiffe:/*", "spiffe://*"];
+const [claimName, claimText] = [is.matching("[A-Za-z0-9_.:/\\-]{1,128}"), is.string(1, 512)];
+const claim = ([name, value]) => claimName(name) && claimText(value) && !value.replace(/[:/]\*$/, "").includes("*");
+
+function isPersonOrWorkload({ fingerprint, issuer, claims, actions }) {
+  if (!issuer) return fingerprint !== "" && Object.keys(claims).length === 0;
+  const limited = is.list(claim, 1, 16)(Object.entries(claims)) && !EVERYONE.includes(claims.sub ?? "*");
+  return limited && fingerprint === "" && !actions.includes("store");
+}
+
 function delegations(change, state) {
-  const limits = is.sorted(is.text, 0, 64);
+  const action = is.oneOf("submit", "results", "use-data", "encrypt", "decrypt", "store");
   const entry = is.object({
-    name: is.name, fingerprint: is.orEmpty(is.digest), issuer: is.text, claims: is.isObject,
-    actions: is.sorted(is.word, 1, 64), keys: limits, classifications: limits, names: limits, not_after: is.count,
-    nonce: id,
+    name: is.name, fingerprint: is.orEmpty(is.digest), issuer: is.orEmpty(is.name), claims: is.isObject,
+    actions: is.sorted(action, 1, 6), keys: is.sorted(is.keyId, 0, 64), names: is.sorted(is.keyId, 0, 64),
+    classifications: is.sorted(is.classification, 0, 64), not_after: is.count, nonce: id,
   });
   const { body, owner } = ownerOf(change, state, { delegations: is.sorted(entry, 0, 512, (each) => each.name) });
+  need(body.delegations.every(isPersonOrWorkload), "MALFORMED", "a delegation is neither for a person nor for workloads");
   const list = body.delegations.map((each) => ({ ...each, id: sha256(canonical(each)).slice(0, 32) }));
   const before = state.get("delegations", body.owner, owner);
   const marks = [mark("delegations", body.owner, owner, "", list), ...dropped(before?.kept, list, owner)];
@@ -147,7 +158,7 @@ function cipher(change, state) {
 
 function approvalRequest(change, state) {
   const { body, owner } = ownerOf(change, state, {
-    delegate: is.orEmpty(is.name), to: is.sorted(is.name, 1, 32), reason: sentence, not_after: is.count,
+    delegate: is.string(0, 256), to: is.sorted(is.name, 1, 32), reason: sentence, not_after: is.count,
     document: is.base64(0, 512 * KiB), key_id: is.orEmpty(is.keyId), classification: is.orEmpty(is.classification),
   });
   const fits = [body.key_id, body.classification].every((value) => (value === "") !== (body.document === ""));

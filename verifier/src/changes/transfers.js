@@ -1,11 +1,12 @@
 // How an owner's name passes to an heir (transfer.md).
 import * as is from "../encoding/shapes.js";
-import { KiB, parseIdentity, signedBy } from "../encoding/signatures.js";
+import { KiB, MiB, parseIdentity, signedBy } from "../encoding/signatures.js";
 import { need, Refusal } from "../refusal.js";
 import { signedByOperators } from "./cluster.js";
 import { mark } from "./state.js";
 
 function transfer(change, state) {
+  need(change.size <= MiB, "TOO_LARGE", "a transfer is too large");
   const body = is.members("a transfer", change.body, {
     owner: is.name, identity: is.identity, heir: is.orEmpty(is.name), heir_fingerprint: is.orEmpty(is.digest),
     by_operators: is.boolean,

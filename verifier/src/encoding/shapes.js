@@ -52,7 +52,13 @@ export const positive = integer(1);
 export const hex = (bytes) => matching(`[0-9a-f]{${2 * bytes}}`);
 export const digest = hex(32);
 export const base64 = (min, max) => (value) => isBase64(value) && integer(min, max)(Buffer.byteLength(value, "base64"));
-export const printable = (min, max) => matching(`(?: |[^\\p{C}\\p{Z}]){${min},${max}}`);
+const UNPRINTABLE = [
+  String.raw`\x00-\x1f\x7f-\xa0\xad\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2\u1680\u180e\u2000-\u200f`,
+  String.raw`\u2028-\u202f\u205f-\u206f\u3000\ud800-\uf8ff\ufdd0-\ufdef\ufeff\ufff0-\ufffb\ufffe\uffff\u{110bd}\u{110cd}`,
+  String.raw`\u{13430}-\u{1343f}\u{1bca0}-\u{1bca3}\u{1d173}-\u{1d17a}\u{e0000}-\u{e00ff}\u{f0000}-\u{10ffff}`,
+].join("");
+export const printable = (min, max) => matching(`[^${UNPRINTABLE}]{${min},${max}}`);
+export const string = (min, max) => matching(`[^\\x00-\\x09\\x0b-\\x1f]{${min},${max}}`);
 export const identity = base64(1984, 1984);
 export const jobId = matching("[a-z2-7]{26}");
 export const keyId = matching("[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?");

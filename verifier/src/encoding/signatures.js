@@ -37,11 +37,11 @@ export function parseIdentity(text) {
 
 /** Reads an envelope of one of these types. Its payload proves nothing until `signedBy` or `signers` has passed. */
 export function parseEnvelope(bytes, types, limit = MiB) {
-  const signature = is.object({ sig: is.base64(0, 3309) }, { keyid: is.matching("[^]{0,128}") });
+  const signature = is.object({ sig: is.base64(0, 3309) }, { keyid: is.string(0, 128) });
   const envelope = is.members("an envelope", strictJson(bytes, limit), {
     payload: is.text,
     payloadType: is.oneOf(...types),
-    signatures: is.list(signature, 0, Infinity),
+    signatures: is.list(signature, 0, 128),
   });
   const [type, payload] = [envelope.payloadType, fromBase64(envelope.payload)];
   return {

@@ -21,8 +21,8 @@ from keyquorum.cluster.report import Needs, Report, absence_outcome, newest_outc
 from keyquorum_core.changes.agreement import Confirmation, Statements
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.encoding.names import MAX_INTEGER, is_printable
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, peek_bulletin, sign_bulletin, verify_bulletin
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
@@ -142,6 +142,9 @@ def successor(
     Raises :class:`StateError`: ``EXISTS`` if ``entry`` is revoked already, ``NOT_FOUND`` if there is no revocation to
     lift. Raises :class:`MalformedError` for an entry that custodians would refuse.
     """
+    # A custodian of release 0.2 would refuse a character that its Python does not know, and so every later list.
+    if is_printable(entry.reason) and not entry.reason.isprintable():
+        raise MalformedError(Reason.MALFORMED, "the reason has a character that is too new", actual=ascii(entry.reason))
     before = Revocations.read(previous) if previous is not None else NOTHING
     revoked, lifted = dict(before.revoked), dict(before.lifted)
     if lineage.given is not None and lineage.given is not previous:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
 from typing import Final
 
-from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, is_printable
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
@@ -213,7 +213,7 @@ def _approving(given: Fields, what: str) -> Approving:
     count = given.integer("count", 1, len(people))
     keys = _set(given, "keys", 64, what) if "keys" in given else ()
     reason = given.text("reason", max_length=200) if "reason" in given else ""
-    if not reason.isprintable():
+    if not is_printable(reason):
         raise _bad(f"{what}.reason", "a printable pattern", ascii(reason[:60]))
     given.done()
     return Approving(people, count, tuple(_matching(each, KEY_ID, f"{what}.keys") for each in keys), reason)
@@ -254,7 +254,7 @@ def _set(given: Fields, name: str, most: int, what: str, *, blank: bool = False)
     raw = given.list(name, max_items=most, min_items=1)
     out = []
     for each in raw:
-        if not isinstance(each, str) or len(each) > 256 or not each.isprintable() or (not each and not blank):
+        if not isinstance(each, str) or len(each) > 256 or not is_printable(each) or (not each and not blank):
             hint = "strings (in YAML write 'NO' in quotes)" if isinstance(each, bool) else "printable strings"
             raise _bad(f"{what}.{name}", hint, ascii(each)[:60])
         out.append(each)

@@ -1,0 +1,108 @@
+"""All readers judge a change alike, and an audit report leaves nothing out."""
+
+import io
+from contextlib import closing
+from unittest.mock import AsyncMock, Mock
+
+from rich.console import Console
+
+from keyquorum.admin.audit.facts import Facts
+from keyquorum.cli.ui.cluster import view
+from keyquorum.console import reports
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.changes import owners
+from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.encoding.names import is_printable
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_protos.v1 import changes_pb2
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
+from scripts.vectors.vector_files import NOW, identity
+from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
+from tests.adversarial.reports.test_after_growth import invent, on_wire
+from tests.adversarial.reports.test_earlier_quorums import caller, grow
+from tests.unit.ledger.test_change_vectors import Ledger
+
+__all__ = ["older", "scene"]
+
+ROSTER = sign_roster(FIRST, [identity("ann")])
+OF_ALICE = {"owner": "alice", "identity": ALICE}
+NAMED = owned(owners.DataSetValue(**OF_ALICE, name="cohort", digest=DATA))
+
+
+def test_a_revocation_counts_with_every_version_of_unicode():
+    entry = {"target": "owner", "subject": ALICE.fingerprint, "reason": "stolen \U0001fae8 \u0378", "at": NOW}
+    ledger, contents = Ledger(), (ROSTER, change("revocations", {"revoked": [entry], "lifted": []}, "ann"), NAMED)
+    assert [ledger.enter(leaf_of(each, NOW), each)[0] for each in contents] == ["ok", "ok", "REVOKED"]
+
+
+def test_every_text_that_an_earlier_release_has_accepted_stays_printable():
+    assert is_printable("".join(filter(str.isprintable, map(chr, range(0x110000)))))
+    assert not any(map(is_printable, "\0\n\x1b\x9b\xa0\xad\u200b\u2028\u202e\u2066\ud800\ufeff\U000e0041"))
+
+
+async def canaries_of_the_audit(scene, monkeypatch, tmp_path):
+    monkeypatch.setattr(reports, "open_source", Mock(return_value=AsyncMock()))  # no leaf is read
+    async with connect(scene) as client:
+        user, read = caller(client), AsyncMock()
+        user.path = scene.committee.folder / "profile.toml"
+        await reports.Reports(user, tmp_path, None, None)._on_ledger(read, Mock())
+    return list(read.call_args.kwargs["canaries"])
+
+
+async def test_the_audit_counts_no_real_key_as_a_drill(scene, monkeypatch, tmp_path):
+    digest, envelope = invent(scene, 2, canary=True)
+    await grow(scene)
+
+    def edit(request, answer):
+        if isinstance(answer, changes_pb2.StateResponse) and request.question.status:
+            answer.statements.clear()
+        if isinstance(answer, pb.ClusterStatusResponse):
+            next(x for x in answer.epochs if x.epoch == 2).certificate_digest = digest
+        if isinstance(answer, pb.ListKeysResponse):
+            answer.keys.add(key_id="key-1", epoch=2, certificate=envelope)
+
+    on_wire(monkeypatch, edit)
+    assert await canaries_of_the_audit(scene, monkeypatch, tmp_path) == []
+
+
+async def test_the_audit_knows_a_true_canary(scene, monkeypatch, tmp_path):
+    await scene.running.server.changes.take_offers(decide=True)
+    await scene.generate("drill", policy=KeyPolicy(canary=True))
+    assert await canaries_of_the_audit(scene, monkeypatch, tmp_path) == ["drill"]
+
+
+def test_a_change_with_a_false_time_stays_in_the_report_of_its_period(tmp_path):
+    with closing(Facts(tmp_path, NOW - 60, NOW + 60)) as facts:
+        facts.add(0, tuple(leaf_of(NAMED, at).to_bytes() for at in (NOW - 99, NOW, 1, 2 * NOW, NOW, NOW + 99)))
+        facts.separate(FIRST.quorum_of(), ())
+        assert [each.index for each in facts.leaves(["change"])] == [1, 2, 3, 4]
+        assert {each.time for each in facts.rows("change", 9)} == {NOW}
+        assert (facts.before, facts.after) == (1, 1)
+
+
+async def test_an_epoch_keeps_its_rule_when_the_roster_has_a_weaker_one(scene):
+    await grow(scene)
+    await next_roster(scene, rule={"at_least": 2})
+    async with connect(scene) as client:
+        (key,) = (each for each in (await client.status()).keys if each.active)
+    assert key.survival.losses == 2
+
+
+async def test_the_coordinator_draws_nothing_in_the_status(scene, monkeypatch):
+    def spoil(message):
+        for field in message.DESCRIPTOR.fields:
+            value = getattr(message, field.name)
+            if isinstance(value, str) and field.name not in ("custodian", "key_id"):
+                setattr(message, field.name, "\x1b[2J\u202e\r\nFORGED [/x]")
+            elif field.message_type:
+                for each in [value] if hasattr(value, "DESCRIPTOR") else value:
+                    if hasattr(each, "DESCRIPTOR"):
+                        spoil(each)
+
+    await scene.running.server.changes.take_offers(decide=True)
+    on_wire(monkeypatch, lambda _, answer: isinstance(answer, pb.ClusterStatusResponse) and spoil(answer))
+    async with connect(scene) as client:
+        Console(file=(out := io.StringIO()), width=80).print(view(await client.status(), everything=True))
+    assert "FORGED" in out.getvalue()
+    assert all(row.isprintable() and not row.startswith("FORGED") for row in out.getvalue().split("\n"))
