@@ -56,6 +56,7 @@ LISTED: Final = (
     Continuation.TYPE,
 )
 """The types whose leaves a report lists one by one, the most urgent first. For other types it only gives numbers."""
+_EVENTS: Final = Alarm, Ceremony, Change, Continuation, Revocation, RosterInUse
 
 _SCHEMA: Final = """
 CREATE TABLE job (job_id TEXT PRIMARY KEY, classification TEXT, export_control TEXT, regions TEXT) WITHOUT ROWID;
@@ -99,8 +100,8 @@ class Facts:
     """The leaves of a period, and the jobs of the whole log.
 
     The period is ``begin`` ≤ time < ``end``, in unix seconds. ``before`` and ``after`` count the leaves outside it.
-    Unreadable leaves have no time and always belong to the period. So do changes between two of its leaves, because
-    the coordinator can give a change any time.
+    Unreadable leaves have no time and always belong to the period. So do changes, alarms and other events
+    between two of its leaves, because the coordinator can give them any time.
     """
 
     def __init__(self, folder: Path, begin: int, end: int) -> None:
@@ -127,7 +128,7 @@ class Facts:
                 rows.append((index, UNREADABLE, 0, "", "", 0, "", "", "", 0, 0, 0, data))
                 continue
             columns = _columns(leaf)
-            if isinstance(leaf, Change) and not self._begin <= leaf.time < self._end:
+            if isinstance(leaf, _EVENTS) and not self._begin <= columns[1] < self._end:
                 outside.append((index, *columns, data))
             if columns[1] < self._begin:
                 self.before += 1
@@ -152,7 +153,7 @@ class Facts:
         def blocks(seats: str | None) -> bool:
             return seats is not None and not quorum.is_qualified(set(quorum.ids) - set(seats.split(",")))
 
-        self._take_enclosed_changes()
+        self._take_enclosed()
         self._db.create_function("blocks", 1, blocks, deterministic=True)
         self._db.create_function("leaf_hash", 1, lambda data: leaf_hash(data).hex(), deterministic=True)
         self._db.execute(
@@ -165,7 +166,7 @@ class Facts:
             "UPDATE leaf SET type = ? || type WHERE key_id = ?", [(DRILLED, key) for key in self.canaries]
         )
 
-    def _take_enclosed_changes(self) -> None:
+    def _take_enclosed(self) -> None:
         first, last = self.query("SELECT min(idx), max(idx) FROM leaf WHERE type <> ?", UNREADABLE)[0]
         self._db.execute("DELETE FROM outside WHERE idx <= ? OR idx >= ?", (first, last))
         early, late = self.query("SELECT sum(time < ?), sum(time >= ?) FROM outside", self._begin, self._end)[0]

@@ -34,6 +34,8 @@ __all__ = ["Monitor", "Watching"]
 
 _SHOWN: Final = 1000
 """How many releases and alarms one round reports one by one. More are only counted, so that memory stays limited."""
+_SLOW: Final = 60
+"""The seconds that a round gets to find a newer checkpoint, before the last one counts as too old."""
 _KINDS: Final = {
     Reason.LEDGER_FORK: EventKind.FORK,
     Reason.LEDGER_ROLLBACK: EventKind.ROLLBACK,
@@ -97,6 +99,7 @@ class _Round:
     def __init__(self, source: LogSource, trust: LogTrust, past: Remembered | None, watching: Watching) -> None:
         self._source, self._trust, self._past, self._watching = source, trust, past, watching
         self.served: SignedCheckpoint | None = None
+        self.conflict: list[SignedCheckpoint] = []
         self.added = _Added(watching)
         self.decision = Decision(0, {})
         self.continues: Continuation | None = None
@@ -122,7 +125,15 @@ class _Round:
         known = {} if self._past is None else self._past.vouched
         now, max_age = int(time.time()), self._watching.max_decision_age or DECISION_AGE
         self.decision = await look_for_decision(
-            self._source, self._trust, latest.signed, now=now, max_age=max_age, known=known, leaves=self.added
+            self._source,
+            self._trust,
+            latest.signed,
+            now=now,
+            max_age=max_age,
+            known=known,
+            leaves=self.added,
+            ahead=None if self._past is None else self._past.ahead,
+            on_conflict=self.conflict.extend,
         )
         return latest
 
@@ -132,6 +143,7 @@ class Monitor:
 
     def __init__(self, source: LogSource, trust: Callable[[], LogTrust], state: WatchState, watching: Watching) -> None:
         self._source, self._trust, self._state, self._watching = source, trust, state, watching
+        self._started = int(time.time())
 
     async def round(self, say: Callable[[Event], None], progress: ProgressCallback = silent) -> None:
         """Check the log once. ``say`` is called with each event, before the monitor stores its new state.
@@ -142,34 +154,47 @@ class Monitor:
         trust = self._trust()
         past = self._state.load(trust)
         this = _Round(self._source, trust, past, self._watching)
+        last = self._started if past is None else past.quorum_time
+        alarm = asyncio.create_task(self._say_when_stalled(last, say))
         try:
             latest = await this.look(progress)
         except KeyquorumError as error:
-            say(self._failure(error, past, this.served))
-            if past is not None:
-                self._say_if_stalled(past.quorum_time, say)
+            say(self._failure(error, past, this))
+            if not alarm.done():
+                self._say_if_stalled(last, say)
             return
+        finally:
+            alarm.cancel()
         if past is not None and this.continues is not None:
             self._say_continued(past, this.continues, say)
         self._say_what_was_added(latest, past, this.added, say)
         self._say_if_stalled(latest.quorum_time, say)
         self._say_if_undecided(this.decision, trust, say)
         note, times = latest.signed.encode(), this.decision.times
-        if past is None or note != past.note or times != past.vouched:
+        if past is None or note != past.note or times != past.vouched or this.decision.ahead != past.ahead:
             saved = Saved(latest.checkpoint, continued=False)
-            self._state.save(Remembered(saved, note, latest.quorum_time, times))
+            self._state.save(Remembered(saved, note, latest.quorum_time, times, this.decision.ahead))
 
-    def _failure(self, error: KeyquorumError, past: Remembered | None, served: SignedCheckpoint | None) -> Event:
+    def _failure(self, error: KeyquorumError, past: Remembered | None, this: _Round) -> Event:
         now = int(time.time())
         details: dict[str, object] = {"error": error.as_dict()}
         message = f"{error.reason}: {error.message}"  # without the values, so that it is the same in each round
         if isinstance(error, UnavailableError):
             return Event(EventKind.UNREACHABLE, now, message, details, standing=True)
-        if past is not None and served is not None and served.encode() != past.note:
+        notes = [each.encode() for each in this.conflict]
+        if not notes and past is not None and this.served is not None:
+            notes = [past.note, this.served.encode()]
+        if notes and notes[0] != notes[1]:
             kind = _KINDS.get(error.reason, EventKind.REFUSED)
-            kept = self._state.keep_evidence(kind, past.note, served.encode(), error.as_dict())
+            kept = self._state.keep_evidence(kind, notes[0], notes[1], error.as_dict())
             details["evidence"] = str(kept)
         return Event(_KINDS.get(error.reason, EventKind.REFUSED), now, message, details, standing=True)
+
+    async def _say_when_stalled(self, last: int, say: Callable[[Event], None]) -> None:
+        """The log can keep a round from ending, with slow answers and many leaves."""
+        limit = self._watching.max_age
+        await asyncio.sleep(max(last + limit + 1 - int(time.time()), min(limit, _SLOW)))
+        self._say_if_stalled(last, say)
 
     def _say_if_stalled(self, quorum_time: int, say: Callable[[Event], None]) -> None:
         now, limit = int(time.time()), self._watching.max_age

@@ -17,6 +17,7 @@ from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.ledger.saved_checkpoints import Saved, open_saved
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
+from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
@@ -32,13 +33,14 @@ class Remembered:
     """The last verified checkpoint, and when it was cosigned. Times are unix seconds.
 
     ``note`` is the checkpoint as a signed note. ``quorum_time`` is when a quorum had cosigned it. ``vouched`` says when
-    each custodian and witness last cosigned this history.
+    each custodian and witness last cosigned this history. ``ahead`` is a longer log that one of them has cosigned.
     """
 
     saved: Saved
     note: bytes
     quorum_time: int
     vouched: Mapping[str, int] = field(default_factory=dict)
+    ahead: SignedCheckpoint | None = None
 
 
 class WatchState:
@@ -63,7 +65,7 @@ class WatchState:
             return None
         what = f"state file {self._file}"
         members = Fields(
-            loads(read_bytes(self._file, what, max_bytes=2 * MAX_NOTE), what, max_bytes=2 * MAX_NOTE), what
+            loads(read_bytes(self._file, what, max_bytes=4 * MAX_NOTE), what, max_bytes=4 * MAX_NOTE), what
         )
         version = members.integer("version")
         if version != _VERSION:
@@ -74,10 +76,12 @@ class WatchState:
         if "vouched" in members:  # earlier releases did not keep it
             times = members.object("vouched")
             vouched = {name: times.integer(name) for name in times.names()}
+        ahead = members.text("ahead", max_length=MAX_NOTE) if "ahead" in members else ""
         members.done()
         try:
             saved = open_saved(note.encode(), trust)
-            return Remembered(saved, note.encode(), quorum_time, {} if saved.continued else vouched)
+            longer = trust.open(ahead.encode()) if ahead and not saved.continued else None
+            return Remembered(saved, note.encode(), quorum_time, {} if saved.continued else vouched, longer)
         except KeyquorumError as error:
             raise RefusedError(
                 error.reason,
@@ -95,6 +99,8 @@ class WatchState:
             "quorum_time": remembered.quorum_time,
             "vouched": dict(remembered.vouched),
         }
+        if remembered.ahead is not None:
+            state["ahead"] = remembered.ahead.encode().decode()
         replace_file(self._file, json.dumps(state, indent=1).encode() + b"\n")
 
     def keep_evidence(self, kind: str, past: bytes, served: bytes, error: dict[str, object]) -> Path:

@@ -8,14 +8,14 @@ reachable at the same time. So the log also serves the newest checkpoint that ea
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum.cluster.ledger.source import LogSource, read_name
 from keyquorum.cluster.ledger.verification import CONTINUED, Leaves, Verified, verify_since
-from keyquorum_core.errors import MalformedError, Reason, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust
@@ -39,12 +39,13 @@ class Decision:
 
     ``decided_at`` is 0 if no deciding set is known to have cosigned it. ``times`` says when each custodian and witness
     last cosigned, as far as is known. ``notes`` has the additional checkpoints that prove this, by name, except
-    those of a longer log.
+    those of a longer log. ``ahead`` is the longest of those.
     """
 
     decided_at: int
     times: Mapping[str, int]
     notes: Mapping[str, bytes] = field(default_factory=dict)
+    ahead: SignedCheckpoint | None = None
 
     def missing(self, trust: LogTrust, since: int) -> tuple[str, ...]:
         """The custodians and witnesses that have not cosigned since this time."""
@@ -60,20 +61,34 @@ async def look_for_decision(
     max_age: int,
     known: Mapping[str, int] | None = None,
     leaves: Leaves | None = None,
+    ahead: SignedCheckpoint | None = None,
+    on_conflict: Callable[[list[SignedCheckpoint]], None] = lambda _: None,
 ) -> Decision:
     """Find out when a deciding set last cosigned the history of ``latest``, which the caller has verified.
 
     Other checkpoints are read only if ``latest`` and the times in ``known`` (from an earlier call) show no decision
     within the last ``max_age`` seconds. They can be of a longer log. A caller that must miss no leaf gives ``leaves``,
-    which gets those after ``latest``.
+    which gets those after ``latest``. ``ahead`` is from the same call as ``known``. ``on_conflict`` gets two
+    checkpoints that do not fit together.
 
     Raises the errors of :meth:`LogSource.read`, and :class:`RefusedError` (``SIGNATURE``, ``LEDGER_FORK``,
     ``LEDGER_PROOF``) if a cosigned checkpoint belongs to another history.
     """
+
+    async def longer_of(*both: SignedCheckpoint) -> SignedCheckpoint:
+        old, new = sorted(both, key=lambda each: each.checkpoint.size)
+        try:
+            await _check_same(source, old.checkpoint, new.checkpoint)
+        except RefusedError:
+            on_conflict([old, new])
+            raise
+        return new
+
     times = dict(known or {})
     _add(times, trust.look(latest, now=now).current)
     notes: dict[str, bytes] = {}
-    longest = latest.checkpoint
+    # The known times could be those of a longer log, which a fork has replaced since.
+    longest = before = latest if ahead is None else await longer_of(ahead, latest)
     for name in trust.voters:
         if now - trust.decided_at(times) <= max_age:
             break
@@ -87,15 +102,19 @@ async def look_for_decision(
             continue  # it has never cosigned, or an earlier release serves the log
         signed = trust.open(data)
         # Two checkpoints could each extend ``latest``, and contradict each other.
-        shorter, longest = sorted((signed.checkpoint, longest), key=lambda each: each.size)
-        await _check_same(source, shorter, longest)
-        _add(times, trust.look(signed, now=now).current)
+        longer = await longer_of(signed, longest)
+        cosigned = trust.look(signed, now=now).current
+        # The coordinator alone can sign a tree of any size, and so keep its readers busy without an end.
+        if not cosigned:
+            continue
+        longest = longer
+        _add(times, cosigned)
         if signed.checkpoint.size <= latest.checkpoint.size:
             notes[name] = data
     # A stale quorum could keep cosigning ``latest``, while the others decide a longer log with more releases.
-    if leaves is not None and longest.size > latest.checkpoint.size:
-        await verify_since(source, longest, latest.checkpoint, leaves=leaves)
-    return Decision(trust.decided_at(times), times, notes)
+    if leaves is not None and longest is not before:
+        await verify_since(source, longest.checkpoint, latest.checkpoint, leaves=leaves)
+    return Decision(trust.decided_at(times), times, notes, None if longest is latest else longest)
 
 
 async def find_gap(source: LogSource, trust: LogTrust, log: Verified, now: int, end: int | None = None) -> str:
