@@ -6,9 +6,11 @@ import json
 import subprocess
 from base64 import b64decode
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
+from keyquorum_core.attestation.inventory import HARDWARE
 from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.jcs import dumps
@@ -23,6 +25,7 @@ __all__ = ["verifier"]
 
 SIGNERS = "ann ben bob alice carol dora erin mallory ch-1 ch-2 de-1 is-1 jp-1"
 TEXTS = "", "bob", "a.b", "\U0001fae8", "a\xa0b", "a\xadb", " ", "a" * 64
+IDS = "ab", "ab" * 16, "ab" * 32, "ab" * 64, "i-0123abcd"
 READER = """
 import { createInterface } from "node:readline";
 import { ChangeChain } from "./src/index.js";
@@ -81,6 +84,12 @@ def other_payloads(payload):
         yield name, dumps(payload | {"body": each})
     for key, values in {"cluster": ["zz"], "last_moment": [0, 1], "replaces": ["", "a" * 64]}.items():
         yield from ((f"{key} {each}", dumps(payload | {key: each})) for each in values)
+    if payload["kind"] == "revocations" and body["revoked"]:
+        for target, kind, text in product(("hardware", "measurement"), (*HARDWARE, "other"), IDS):
+            entry = {"target": target, "subject": f"{kind}:{text}", "reason": "broken", "at": 1}
+            owner = entry | {"target": "owner", "subject": "a" * 64}  # its mark shows that the list was read
+            listed = body | {"revoked": [*body["revoked"], entry, owner]}
+            yield f"{target} {kind}:{text}", dumps(payload | {"body": listed})
     yield "not canonical", dumps(payload) + b" "
 
 

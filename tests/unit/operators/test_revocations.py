@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import hashlib
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,8 +18,9 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job import manifest
 from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.release.protocol import Leaf
-from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_core.revocations import REVOCATIONS, TARGETS, Revocations
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.custodian import Committee, build_committee
@@ -295,3 +297,9 @@ def test_who_is_no_operator_revokes_nothing(tmp_path: Path, clock: Clock) -> Non
     node.gate.release(built.owner_request())
     assert any("revocations document is refused" in warning for warning in node.warnings())
     built.close()
+
+
+def test_new_subjects_need_a_new_oldest_release():
+    """An older custodian could not read such a list, and would ignore all its entries (docs/releasing.md)."""
+    forms = "\n".join(f"{target} {each.pattern}" for target, each in sorted(TARGETS.items()))
+    assert (RELEASE, hashlib.sha256(forms.encode()).hexdigest()[:16]) == ("0.3", "2d505fd5c9a76b57")

@@ -30,9 +30,14 @@ function policy(change, state) {
   return { marks: [mark(change.kind, name, null, change.version)] };
 }
 
+const HARDWARE = [
+  "nitro:i-[0-9a-f]{8,17}", "nvidia-(gpu|switch):([0-9a-f]{2}){1,20}", "sev-snp:[0-9a-f]{128}",
+  "sev-snp-vlek:[!-~]([ -~]{0,125}[!-~])?", "tdx:[0-9a-f]{32}", "tpm2:[0-9a-f]{64}",
+];
 const SUBJECTS = {
   job: is.jobId, owner: is.digest, worker: is.digest, policy: is.digest, roster: is.digest,
-  hardware: is.matching("[^:]+:.+"), measurement: is.matching("[^:]+:[0-9a-f]+"),
+  hardware: is.matching(HARDWARE.join("|")),
+  measurement: is.matching("[a-z0-9][a-z0-9\\-]{0,31}:([0-9a-f]{2}){16,64}"),
 };
 
 const printable = is.printable(1, 400);
