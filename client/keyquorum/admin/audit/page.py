@@ -267,6 +267,8 @@ def _what(row: Row) -> str:
             parts = [f"continues a log after {row.version:,} leaves", f"root {_digest(row.digest)}"]
         case "revocation":
             parts = [f"{escape(row.word)} {_digest(row.digest)}", f"document version {row.version}"]
+        case "change":
+            parts = [escape(row.word), f"topic {_digest(row.digest)}"]
         case _:
             parts = [f"{len(row.data):,} unreadable bytes"]
     return ", ".join(part for part in parts if part)

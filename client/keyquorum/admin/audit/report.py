@@ -117,6 +117,7 @@ async def make_report(
     make_folder(folder)
     with _scratch() as scratch, contextlib.closing(Facts(scratch, begin, end)) as facts:
         verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress, patience=patience)
+        facts.separate(auditor.roster.quorum_of(), canaries)
         scope = Scope(
             auditor.roster,
             verified.latest,
@@ -126,7 +127,6 @@ async def make_report(
             (facts.before, facts.after),
             await find_gap(source, auditor.trust, verified, int(time.time()), end),
         )
-        facts.separate(auditor.roster.quorum_of(), canaries)
         found = summarise(facts)
         listings = [Listing(_TITLES[kind], kind, facts.rows(kind, _SHOWN), facts.count(kind)) for kind in LISTED]
         listings = [each for each in listings if each.total or ":" not in each.kind]

@@ -202,9 +202,8 @@ def summarise(facts: Facts, period: tuple[int, int] | None = None) -> Summary:
             Drill.TYPE,
         ),
         alarms=_counts(facts.query(by_word, Alarm.TYPE)),
-        telemetry_records=int(
-            facts.query("SELECT coalesce(sum(version), 0) FROM leaf WHERE type = ?", Telemetry.TYPE)[0][0]
-        ),
+        # The coordinator chooses these numbers, and sum() fails if they overflow.
+        telemetry_records=int(facts.query("SELECT total(version) FROM leaf WHERE type = ?", Telemetry.TYPE)[0][0]),
     )
 
 

@@ -186,8 +186,10 @@ class Monitor:
             notes = [past.note, this.served.encode()]
         if notes and notes[0] != notes[1]:
             kind = _KINDS.get(error.reason, EventKind.REFUSED)
-            kept = self._state.keep_evidence(kind, notes[0], notes[1], error.as_dict())
-            details["evidence"] = str(kept)
+            try:
+                details["evidence"] = str(self._state.keep_evidence(kind, notes[0], notes[1], error.as_dict()))
+            except KeyquorumError as failed:  # the alarm matters more than its evidence
+                message += f". The evidence is NOT stored: {failed.message}"
         return Event(_KINDS.get(error.reason, EventKind.REFUSED), now, message, details, standing=True)
 
     async def _say_when_stalled(self, last: int, say: Callable[[Event], None]) -> None:

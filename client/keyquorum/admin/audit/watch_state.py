@@ -80,6 +80,8 @@ class WatchState:
         members.done()
         try:
             saved = open_saved(note.encode(), trust)
+            if ahead and saved.continued:  # the new log must continue all that the monitor has read
+                saved = open_saved(ahead.encode(), trust)
             longer = trust.open(ahead.encode()) if ahead and not saved.continued else None
             return Remembered(saved, note.encode(), quorum_time, {} if saved.continued else vouched, longer)
         except KeyquorumError as error:

@@ -6,6 +6,8 @@ import asyncio
 import json
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -72,6 +74,7 @@ def report(
     first, last = auditor.moment(begin, now, "--from"), now + 1 if end is None else auditor.moment(end, now, "--to")
     if first >= last:
         raise typer.BadParameter("--from must be before --to")
+    auditor.follow_roster(log, profile, roster)
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
     canaries = canary or _canaries(profile if roster is None else None)
     with bars() as show:
@@ -180,11 +183,13 @@ def watch(
     watching = Watching(frozenset(key or ()), max_age, wait, max_decision_age)
 
     async def follow(source: LogSource) -> None:
-        await _follow(Monitor(source, trusted, kept, watching), voice, None if once else interval)
+        catch_up = partial(auditor.follow_roster, log, profile, roster)
+        await _follow(Monitor(source, trusted, kept, watching), voice, None if once else interval, catch_up)
 
     try:
         for name in key or ():
             check(KEY_ID, name, "key id")
+        auditor.follow_roster(log, profile, roster)
         who = auditor.auditor_of(profile, roster, operators, roster_sha256)
         with kept.held():
             auditor.read_log(who, log, ca, follow)
@@ -236,8 +241,10 @@ class _Voice:
             output.line(f"    both checkpoints are stored in {event.details['evidence']}")
 
 
-async def _follow(monitor: Monitor, voice: _Voice, interval: float | None) -> None:
+async def _follow(monitor: Monitor, voice: _Voice, interval: float | None, catch_up: Callable[[], None]) -> None:
     """Checks the log again and again until a signal stops it. Without an interval, checks it once."""
+    from keyquorum.admin.audit.events import Event, EventKind
+
     stop = stop_event()
     first = True
     while not stop.is_set():
@@ -248,6 +255,8 @@ async def _follow(monitor: Monitor, voice: _Voice, interval: float | None) -> No
         if not looking.done():
             looking.cancel()
             await asyncio.gather(looking, return_exceptions=True)
+            if interval is None:  # the log could answer slowly until a scheduler stops the check
+                voice.say(Event(EventKind.UNREACHABLE, int(time.time()), "stopped before the log was checked"))
             return
         stopping.cancel()
         looking.result()
@@ -255,6 +264,8 @@ async def _follow(monitor: Monitor, voice: _Voice, interval: float | None) -> No
             return
         first = False
         await set_within(stop, interval)
+        if not stop.is_set():
+            await asyncio.to_thread(catch_up)
 
 
 async def _look(monitor: Monitor, voice: _Voice, first: bool) -> None:

@@ -67,6 +67,7 @@ def exposure(
     releases = Releases(auditor.moment(begin, now, "--from"))
     if releases.begin > now:
         raise typer.BadParameter("this time is in the future", param_hint="--from")
+    auditor.follow_roster(log, profile, roster)
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
     inventories = _inventories(inventory or [], profile if roster is None else None)
     suspect = Suspect.named(machine, inventories)

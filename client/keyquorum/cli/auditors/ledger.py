@@ -53,6 +53,7 @@ def checkpoint(
     from keyquorum.cluster.ledger.verification import latest_checkpoint
     from keyquorum_runtime.disk.atomic import replace_file
 
+    auditor.follow_roster(log, profile, roster)
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
     oldest, now = _oldest(max_age), int(time.time())
 
@@ -118,6 +119,8 @@ def verify(
 
     now = int(time.time())
     moment = now if at is None else auditor.moment(at, now, "--at")
+    if at is None and not proof:
+        auditor.follow_roster(log, profile, roster)
     who = auditor.auditor_of(profile, roster, operators, roster_sha256, moment)
     if proof:
         if since is not None or save is not None or max_age is not None or max_decision_age is not None:
@@ -224,6 +227,7 @@ def prove(
     from keyquorum_core.encoding.names import JOB_ID, check
 
     check(JOB_ID, job, "job id")
+    auditor.follow_roster(log, profile, roster)
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
     folder = Path(f"{job}-proofs") if out is None else out
     with bars() as report:
@@ -263,6 +267,7 @@ def export(
     """
     from keyquorum.cluster.ledger.export import export as copy
 
+    auditor.follow_roster(log, profile, roster)
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
     with bars() as report:
         done = auditor.read_log(

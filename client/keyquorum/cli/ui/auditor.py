@@ -37,6 +37,7 @@ __all__ = [
     "decision_facts",
     "decision_of",
     "decision_row",
+    "follow_roster",
     "moment",
     "read_log",
 ]
@@ -107,6 +108,14 @@ def auditor_of(
             "no trusted roster: give --profile FILE, set KEYQUORUM_PROFILE, or give --roster FILE and --operators FILE"
         )
     return of_profile(profile, at=at)
+
+
+def follow_roster(log: str | None, profile: Path | None, roster: Path | None) -> None:
+    """Gives a profile the board's newest roster. A copy in a folder is read without a network."""
+    from keyquorum_runtime.disk.files import local_folder
+
+    if profile is not None and roster is None and not (log and local_folder(log)):
+        output.needs_profile(profile)
 
 
 def moment(text: str, now: int, option: str) -> int:

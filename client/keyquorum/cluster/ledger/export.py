@@ -10,11 +10,11 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from keyquorum.cluster.ledger.decision import COSIGNED, Decision, find_gap, look_for_decision
-from keyquorum.cluster.ledger.source import CHECKPOINT, DirectorySource, LogSource, read_checkpoint
+from keyquorum.cluster.ledger.source import CHECKPOINT, DirectorySource, LogSource, read_checkpoint, read_name
 from keyquorum.cluster.ledger.verification import (
     QUORUM_SECONDS,
     Verified,
@@ -26,6 +26,7 @@ from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import plan
+from keyquorum_core.ledger.tiles import TILE_WIDTH, parse_path
 from keyquorum_runtime.disk.atomic import make_folder, replace_file, sync_file
 
 __all__ = ["Exported", "export"]
@@ -60,7 +61,8 @@ class _Mirror:
         except KeyquorumError as error:
             if error.reason not in (Reason.NOT_FOUND, Reason.TOO_LARGE):
                 raise
-        data = await self._log.read(path, max_bytes)
+        # A full file can stand in for a partial one. Its rest is not verified, so it must not be stored.
+        data = await read_name(self._log, parse_path(path))
         file = self._folder / path
         await asyncio.to_thread(_keep, file, data)
         self.fetched.append(file)
@@ -86,6 +88,7 @@ async def export(
     """Copy the log to ``folder`` and verify all of it, including files from an earlier copy.
 
     Raises the errors of :func:`verify_log`. An invalid file is deleted, so that the next attempt fetches it again.
+    Other files that the older copy does not need are then moved to ``refused``.
     """
     make_folder(folder)
     past = None
@@ -105,10 +108,24 @@ async def export(
         if "file" in error.details:
             with contextlib.suppress(OSError):
                 (folder / error.details["file"]).unlink()
+        if not isinstance(error, UnavailableError):
+            await asyncio.to_thread(_set_aside, folder, 0 if past is None else past.size)
         raise
     gap = await find_gap(source, trust, Verified(latest, 0, continued), int(time.time()))
     await asyncio.to_thread(_finish, folder, mirror.fetched, latest, decision)
     return Exported(latest, folder, len(mirror.fetched), gap)
+
+
+def _set_aside(folder: Path, verified: int) -> None:
+    """Any file after the first ``verified`` leaves may be the false one, and would fail each later attempt."""
+    # In copies of earlier releases, a full file can stand in for a partial one.
+    names = (each if (folder / each.path).exists() else replace(each, width=TILE_WIDTH) for each in plan(0, verified))
+    for file in set(folder.glob("tile/**/*")) - {folder / each.path for each in names}:
+        if file.is_file():
+            with contextlib.suppress(OSError):
+                aside = folder / "refused" / file.relative_to(folder)
+                aside.parent.mkdir(parents=True, exist_ok=True)
+                file.replace(aside)
 
 
 def _finish(folder: Path, fetched: Iterable[Path], latest: QuorumCheckpoint, decision: Decision) -> None:
