@@ -93,6 +93,11 @@ class JobData:
             raise RefusedError(
                 Reason.GRANT, "a grant with other outputs has replaced the job's", next_step="Submit the job again."
             )
+        # A job that the new grant refuses could outlive its revoked one. Only this worker has seen its files.
+        elif not self.fixed_modes and any(grant.fixes_modes for grant in grants):
+            raise RefusedError(
+                Reason.GRANT, "a grant that covers file modes has replaced the job's", next_step="Submit the job again."
+            )
         return parts
 
     @property

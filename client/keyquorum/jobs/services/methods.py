@@ -246,7 +246,8 @@ class ServiceMethods:
 
     async def _stored_as(self, service: str) -> list[ServiceRecord]:
         owner = await self._session.unlocked("owner")
-        found = [each for each in await self._stored() if service in (each.id, each.name, f"{owner.name}/{each.name}")]
+        name = service.removeprefix(f"{owner.name}/")
+        found = [each for each in await self._stored() if name in (each.id, each.name)]
         return [each for each in found if each.state != EARLIER]
 
     async def _with_warning(self, service: ServiceRecord, newest: dict[str, int]) -> ServiceRecord:
