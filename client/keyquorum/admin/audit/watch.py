@@ -67,9 +67,12 @@ class _Added:
 
     def __init__(self, watching: Watching) -> None:
         self._watching = watching
+        self.started: int | None = None
+        """In a first round, only leaves after this time are new. The coordinator can delay that round."""
+        self.earlier_releases: Counter[str] = Counter()
+        self.earlier_alarms = 0
         self.found: list[tuple[int, Leaf | Alarm]] = []
-        self.releases: Counter[str] = Counter()
-        self.alarms = 0
+        self.count = 0
         self.first_leaf = b""
 
     def __call__(self, first: int, leaves: tuple[bytes, ...]) -> None:
@@ -82,14 +85,16 @@ class _Added:
                 leaf = parse_leaf(data)
             except KeyquorumError:
                 continue  # custodians release no keys for an unreadable leaf
-            if isinstance(leaf, Alarm):
-                self.alarms += 1
-            elif isinstance(leaf, Leaf) and leaf.key_id in self._watching.keys:
-                self.releases[leaf.key_id] += 1
-            else:
+            if not (isinstance(leaf, Alarm) or (isinstance(leaf, Leaf) and leaf.key_id in self._watching.keys)):
                 continue
-            if len(self.found) < _SHOWN:
-                self.found.append((first + number, leaf))
+            if self.started is None or leaf.time > self.started:
+                self.count += 1
+                if len(self.found) < _SHOWN:
+                    self.found.append((first + number, leaf))
+            elif isinstance(leaf, Alarm):
+                self.earlier_alarms += 1
+            else:
+                self.earlier_releases[leaf.key_id] += 1
 
 
 class _Round:
@@ -154,6 +159,7 @@ class Monitor:
         trust = self._trust()
         past = self._state.load(trust)
         this = _Round(self._source, trust, past, self._watching)
+        this.added.started = self._started if past is None else None
         last = self._started if past is None else past.quorum_time
         alarm = asyncio.create_task(self._say_when_stalled(last, say))
         try:
@@ -239,14 +245,14 @@ class Monitor:
             "cosigned": dict(sorted(latest.times.items())),
         }
         if past is None:  # older releases and alarms are only counted
-            details |= {"earlier_releases": dict(added.releases), "earlier_alarms": added.alarms}
+            details |= {"earlier_releases": dict(added.earlier_releases), "earlier_alarms": added.earlier_alarms}
             warning = f". {CONTINUED}" if is_continuation(added.first_leaf) else ""
             say(Event(EventKind.VERIFIED, now, f"verified {size} leaves; watching for new ones{warning}", details))
-            return
-        say(Event(EventKind.VERIFIED, now, f"verified {size} leaves, {size - begin} of them new", details))
+        else:
+            say(Event(EventKind.VERIFIED, now, f"verified {size} leaves, {size - begin} of them new", details))
         for index, leaf in added.found:
             say(_released(leaf, index, now) if isinstance(leaf, Leaf) else _logged(leaf, index, now))
-        further = added.alarms + added.releases.total() - len(added.found)
+        further = added.count - len(added.found)
         if further:
             message = f"{further} more releases and alarms between leaves {begin} and {size}"
             say(Event(EventKind.RELEASE, now, message, {"further": further, "first": begin, "size": size}))

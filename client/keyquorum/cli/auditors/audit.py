@@ -247,6 +247,7 @@ async def _follow(monitor: Monitor, voice: _Voice, interval: float | None, catch
 
     stop = stop_event()
     first = True
+    board: asyncio.Task[None] | None = None
     while not stop.is_set():
         voice.begin_round()
         looking = asyncio.create_task(_look(monitor, voice, first))
@@ -264,8 +265,11 @@ async def _follow(monitor: Monitor, voice: _Voice, interval: float | None, catch
             return
         first = False
         await set_within(stop, interval)
-        if not stop.is_set():
-            await asyncio.to_thread(catch_up)
+        if not stop.is_set() and (board is None or board.done()):
+            if board is not None:
+                board.result()
+            board = asyncio.create_task(asyncio.to_thread(catch_up))
+            await asyncio.wait((board,), timeout=min(interval, 5))  # a slow board must not delay the alarms
 
 
 async def _look(monitor: Monitor, voice: _Voice, first: bool) -> None:

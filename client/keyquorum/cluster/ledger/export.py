@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from keyquorum.cluster.ledger.decision import COSIGNED, Decision, find_gap, look_for_decision
@@ -87,13 +87,15 @@ async def export(
 ) -> Exported:
     """Copy the log to ``folder`` and verify all of it, including files from an earlier copy.
 
-    Raises the errors of :func:`verify_log`. An invalid file is deleted, so that the next attempt fetches it again.
-    Other files that the older copy does not need are then moved to ``refused``.
+    Raises the errors of :func:`verify_log`. An invalid file is moved to ``refused``, so that the next attempt fetches
+    it again. So are all files that the older copy does not need.
     """
     make_folder(folder)
     past = None
     with contextlib.suppress(UnavailableError):
         past = trust.open(await read_checkpoint(DirectorySource(folder))).checkpoint
+    verified = 0 if past is None else past.size
+    await _add_partials(folder, verified)
     latest = await latest_checkpoint(source, trust, patience=patience)
     decision = await look_for_decision(source, trust, latest.signed, now=int(time.time()), max_age=DECISION_AGE)
     mirror, continued = _Mirror(folder, source), False
@@ -105,22 +107,31 @@ async def export(
     try:
         await verify_since(mirror, latest.checkpoint, past, leaves=look, progress=progress, scratch=True)
     except KeyquorumError as error:
-        if "file" in error.details:
-            with contextlib.suppress(OSError):
-                (folder / error.details["file"]).unlink()
         if not isinstance(error, UnavailableError):
-            await asyncio.to_thread(_set_aside, folder, 0 if past is None else past.size)
+            await asyncio.to_thread(_set_aside, folder, verified, error.details.get("file", ""))
         raise
     gap = await find_gap(source, trust, Verified(latest, 0, continued), int(time.time()))
     await asyncio.to_thread(_finish, folder, mirror.fetched, latest, decision)
     return Exported(latest, folder, len(mirror.fetched), gap)
 
 
-def _set_aside(folder: Path, verified: int) -> None:
+async def _add_partials(folder: Path, verified: int) -> None:
+    """In copies of earlier releases, a full file can stand in for a partial one. Its rest may be false."""
+    for name in plan(0, verified):
+        file = folder / name.path
+        if name.width < TILE_WIDTH and not file.exists():
+            try:
+                data = await read_name(DirectorySource(folder), name)
+            except KeyquorumError:
+                continue  # the update mends a damaged copy
+            make_folder(file.parent)
+            replace_file(file, data)
+
+
+def _set_aside(folder: Path, verified: int, invalid: str) -> None:
     """Any file after the first ``verified`` leaves may be the false one, and would fail each later attempt."""
-    # In copies of earlier releases, a full file can stand in for a partial one.
-    names = (each if (folder / each.path).exists() else replace(each, width=TILE_WIDTH) for each in plan(0, verified))
-    for file in set(folder.glob("tile/**/*")) - {folder / each.path for each in names}:
+    needed = {folder / each.path for each in plan(0, verified) if each.path != invalid}
+    for file in set(folder.glob("tile/**/*")) - needed:
         if file.is_file():
             with contextlib.suppress(OSError):
                 aside = folder / "refused" / file.relative_to(folder)

@@ -15,9 +15,9 @@ from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.leaves.types import NOTHING, Alarm, Change, Telemetry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.notes import NoteSignature
+from tests.adversarial.auditors.test_silenced_monitors import release
 from tests.adversarial.coordinator.test_lying_board import founded, made  # noqa: F401
 from tests.adversarial.coordinator.test_monitors_kept_behind import EARLIER, JOB, WATCH
-from tests.adversarial.notices.test_silenced_monitors import release
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog, World, log_signer, serve
 
