@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate, Seed, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import MOVES, State, Step
@@ -144,6 +145,15 @@ class CeremonySeat:
     async def certificate_of(self, row: EpochRow) -> EpochCertificate:
         """The verified certificate of an epoch in the keystore."""
         return await self.certificates.open(row.certificate, self.work)
+
+    def predecessor(self, plan: CeremonyPlan) -> EpochCertificate | None:
+        """The epoch that a checked plan for a new one follows, also if this custodian lacks its seeds. None for a first
+        epoch, or if only its digest is known."""
+        row = self.keystore.epoch_before(plan.key_id, plan.epoch)
+        if row is not None and (own := self.certificates.open_now(row.certificate)).digest == plan.certificate:
+            return own
+        entered = (each for each in self.changes.restricting(key_topic(plan.key_id)) if each.digest == plan.certificate)
+        return next((peek_certificate(each.content) for each in entered), None)
 
     async def read(self, function: Callable[[bytes], T], envelope: bytes) -> T:
         """Parse an envelope. For a small one, the way to another thread and back takes longer than that."""

@@ -63,7 +63,8 @@ class OwnPolicy:
                 custodian_entity(each.id, each.jurisdiction), plan.cluster, operators
             )
         if plan.kind in MAKING and not plan.is_first:
-            self._check_end("rotate", plan, plan.epoch - 1 if before is None else before.epoch, certified, operators)
+            ended = self._seat.predecessor(plan)
+            self._check_end("rotate", plan, plan.epoch - 1 if ended is None else ended.plan.epoch, ended, operators)
         elif plan.kind is Kind.DESTROY:
             certified = self._certificate(self._seat.keystore.epoch(plan.key_id, plan.epoch))
             self._check_end("destroy", plan, plan.epoch, certified, operators)
@@ -85,7 +86,7 @@ class OwnPolicy:
         operators: tuple[str, ...],
     ) -> None:
         seat = self._seat
-        # The age of an epoch that this custodian does not have is unknown. Its policies see age 0.
+        # Without its certificate, the age of an epoch is unknown. The policies see age 0.
         born = certified.plan.created_at if certified is not None else seat.now()
         self._policy_in_force().check_ceremony(
             action,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.operators.roster import RosterCustodian
+from keyquorum_core.times import duration
 from keyquorum_custodian.backup.records import still_contained
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.trust.data_notices import dependents
@@ -31,11 +32,16 @@ def difference(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
         return lines + _replaced(seat, plan)
     if plan.kind is Kind.REPAIR:
         return [*lines, f"custodian {plan.target} gets its seeds of this epoch back from the other custodians"]
-    newest = seat.keystore.newest_epoch(plan.key_id)
-    if newest is None:
-        return [*lines, f"+ {key}: a new key, {plan.quorum.words()}", f"+ policy: {_policy(plan)}"]
-    before = seat.certificates.open_now(newest.certificate).plan
-    lines.append(f"- {key} epoch {before.epoch}: {newest.state} becomes retired")
+    # The coordinator could leave this custodian out of a rotation, so that the return to a weaker policy is not shown.
+    followed = seat.predecessor(plan)
+    if followed is None:
+        if not plan.is_first:
+            lines.append("! this custodian does not know the epoch before: compare with `keyquorum key show`")
+        what = "a new key" if plan.is_first else "a new epoch"
+        return [*lines, f"+ {key}: {what}, {plan.quorum.words()}", f"+ policy: {_policy(plan)}"]
+    before = followed.plan
+    held = seat.keystore.epoch(plan.key_id, before.epoch)
+    lines.append(f"- {key} epoch {before.epoch}: {'not held here,' if held is None else held.state} becomes retired")
     lines.append(f"+ {key} epoch {plan.epoch}: active, used by new jobs")
     for what, old, new in (
         ("quorum", before.quorum.words(), plan.quorum.words()),
@@ -86,4 +92,9 @@ def _committee(plan: CeremonyPlan) -> str:
 
 
 def _policy(plan: CeremonyPlan) -> str:
-    return ", ".join(f"{name} {str(value).lower()}" for name, value in sorted(plan.policy.as_dict().items()))
+    return ", ".join(
+        f"{name.removesuffix('_seconds')} {duration(value)}"
+        if value and name.endswith("_seconds")
+        else f"{name} {str(value).lower()}"
+        for name, value in sorted(plan.policy.as_dict().items())
+    )
