@@ -56,9 +56,7 @@ class OwnPolicy:
         """Raises the errors of :meth:`PolicySeat.decide`: ``POLICY`` with the policy that denied, or because no policy
         permits the plan."""
         operators = tuple(signers)
-        before = self._seat.keystore.epoch_before(plan.key_id, plan.epoch) if plan.kind in MAKING else None
-        certified = self._certificate(before)
-        for each in self._newcomers(plan, certified):
+        for each in self._newcomers(plan, self._before(plan) if plan.kind in MAKING else None):
             self._policy_in_force().check_enrolment(
                 custodian_entity(each.id, each.jurisdiction), plan.cluster, operators
             )
@@ -68,6 +66,19 @@ class OwnPolicy:
         elif plan.kind is Kind.DESTROY:
             certified = self._certificate(self._seat.keystore.epoch(plan.key_id, plan.epoch))
             self._check_end("destroy", plan, plan.epoch, certified, operators)
+
+    def _before(self, plan: CeremonyPlan) -> EpochCertificate | None:
+        """The newest earlier epoch whose holders this custodian knows."""
+        seat = self._seat
+        followed = seat.predecessor(plan)
+        # The coordinator could leave a restored custodian without a key, so that its policies are not asked.
+        if (
+            followed
+            and seat.me in followed.plan.quorum.ids
+            and seat.keystore.roster_payload(followed.plan.roster_digest)
+        ):
+            return followed
+        return self._certificate(seat.keystore.epoch_before(plan.key_id, plan.epoch))
 
     def _policy_in_force(self) -> CeremonyPolicy:
         # The coordinator could withhold the successor of a revoked policy that permits too much.

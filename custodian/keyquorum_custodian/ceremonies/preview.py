@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.times import duration
 from keyquorum_custodian.backup.records import still_contained
 from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.keystore.records import ApprovalRow
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_runtime.timestamps import moment
 
-__all__ = ["asked_by", "difference"]
+__all__ = ["as_of_now", "asked_by", "difference"]
 
 _MAX_OWNERS = 10_000
 
@@ -19,6 +23,23 @@ _MAX_OWNERS = 10_000
 def asked_by(signers: tuple[str, ...]) -> str:
     """Who ordered the ceremony, in words."""
     return f"operators {', '.join(signers)}" if signers else "the key's own policy"
+
+
+def as_of_now(seat: CeremonySeat, request: ApprovalRow) -> ApprovalRow:
+    """The request, with what an erasure would destroy now. Other requests stay as they are."""
+    row = seat.keystore.ceremony(request.request_id)
+    if row is None or row.kind is not Kind.DESTROY:
+        return request
+    plan = CeremonyPlan.parse(row.plan)
+    if (plan.digest, plan.roster_digest) != (request.subject, seat.roster_digest):
+        return request
+    # The coordinator could ask first, and only then enter an owner's notice.
+    lines = difference(seat, plan)
+    try:
+        seat.require_current(seat.now())
+    except KeyquorumError:
+        lines.append("! this custodian is behind the ledger, so it can lack registrations")
+    return replace(request, difference=tuple(lines))
 
 
 def difference(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:

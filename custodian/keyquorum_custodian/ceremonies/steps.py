@@ -12,6 +12,7 @@ import hashlib
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
@@ -26,7 +27,7 @@ from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.make import Making, Shared
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.ceremonies.policy import CeremonyPolicy, OwnPolicy
-from keyquorum_custodian.ceremonies.preview import asked_by, difference
+from keyquorum_custodian.ceremonies.preview import as_of_now, asked_by, difference
 from keyquorum_custodian.ceremonies.rebuild import Rebuilding
 from keyquorum_custodian.ceremonies.unsigned import is_bound
 from keyquorum_custodian.config import AUTOMATIC
@@ -378,7 +379,7 @@ class Ceremonies:
         self._seat = seat
         self._own_policy = OwnPolicy(policy, seat)
         self._keystore = seat.keystore
-        self.approvals = Approvals(seat.keystore, automatic, seat.clock)
+        self.approvals = Approvals(seat.keystore, automatic, seat.clock, partial(as_of_now, seat))
         self._steps = self.steps(on_the_spot)
 
     def steps(self, work: Work) -> Steps:

@@ -18,7 +18,8 @@ class Requests:
         self._keystore = keystore
         self._approvals = approvals
         self._kind = kind
-        self.open = next((each.request_id for each in approvals.pending() if each.kind == kind), "")
+        pending = (each for each in keystore.approvals() if each.kind == kind and not each.decision)
+        self.open = next((each.request_id for each in pending), "")
         """The id of the last request, until it is withdrawn."""
 
     def approved(self, about: Sequence[str], lines: Sequence[str]) -> bool:

@@ -43,10 +43,18 @@ def category(plan: CeremonyPlan) -> str:
 class Approvals:
     """The requests and decisions of one custodian.
 
-    ``automatic`` are the categories that need no approval. ``clock`` returns unix seconds.
+    ``automatic`` are the categories that need no approval. ``clock`` returns unix seconds. ``as_of_now`` brings
+    a request's description up to date.
     """
 
-    def __init__(self, keystore: Keystore, automatic: Collection[str], clock: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        keystore: Keystore,
+        automatic: Collection[str],
+        clock: Callable[[], float],
+        as_of_now: Callable[[ApprovalRow], ApprovalRow] = lambda row: row,
+    ) -> None:
+        self._as_of_now = as_of_now
         self._keystore = keystore
         self._automatic = frozenset(automatic)
         self._clock = clock
@@ -89,7 +97,7 @@ class Approvals:
 
     def pending(self) -> tuple[ApprovalRow, ...]:
         """The requests without a decision, oldest first."""
-        return tuple(row for row in self._keystore.approvals() if not row.decision)
+        return tuple(self._as_of_now(row) for row in self._keystore.approvals() if not row.decision)
 
     def decide(self, request_id: str, subject: str, *, approve: bool) -> ApprovalRow:
         """Store the operator's decision. ``subject`` is the digest that the operator saw. The same decision can be
