@@ -72,7 +72,16 @@ def difference(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
     ):
         if old != new:
             lines += [f"- {what}: {old}", f"+ {what}: {new}"]
-    return lines
+    return lines + _new_holders(seat, plan, before)
+
+
+def _new_holders(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan) -> list[str]:
+    """The fingerprints that the admin must compare: all of them, if this custodian lacks the earlier roster."""
+    is_known = seat.keystore.roster_payload(before.roster_digest) is not None
+    earlier = seat.certificates.roster(before.roster_digest).custodians if is_known else ()
+    held = {(each.id, each.identity) for each in earlier if each.id in before.quorum.ids}
+    present = (each for each in seat.roster.custodians if each.id in plan.quorum.ids)
+    return [f"+ {_who(each)}" for each in present if (each.id, each.identity) not in held]
 
 
 def _destroyed(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:

@@ -6,12 +6,14 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.policy.bundle import PolicyBundle
 from tests.adversarial.custodians.test_old_backups_and_disks import ME, restore
-from tests.adversarial.joining.test_reviews_after_an_absence import change, complete, scene  # noqa: F401
+from tests.adversarial.joining.test_reviews_after_an_absence import change, complete, question, scene
 from tests.support.ceremonies import Destroy, Make, Rebuild, refused
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transitions import DAY, asked, knowing_decided, next_roster, vouch
+
+__all__ = ["scene"]
 
 REGISTERED = "! still registered: 1 file of alice"
 
@@ -70,3 +72,11 @@ def test_a_restored_custodians_policy_judges_a_newcomer_to_a_key_that_it_lacks(s
     vouch(committee)
     refused(Reason.POLICY, Make.rotate(committee, "key-1", kind=Kind.GENERATE).propose_one, ME)
     refused(Reason.POLICY, Make.rotate(committee, "key-2", kind=Kind.GENERATE).propose_one, ME)
+
+
+def test_an_admin_sees_the_fingerprint_of_each_new_holder(scene):
+    committee = scene.committee
+    next_roster(committee, add=("us-1", "US"))
+    vouch(committee)
+    said = question(committee, ME, Make.rotate(committee, "key-1", kind=Kind.GENERATE))
+    assert [each.id for each in committee.roster.custodians if each.identity.fingerprint in said] == ["us-1"]
