@@ -109,6 +109,8 @@ class Profile:
     """Rosters before the pinned one, by digest. They verify the keys that were made under them."""
     path: Path | None = None
     """The file that the profile was read from."""
+    stamp: tuple[int, ...] = field(default=(), compare=False)
+    """Tells whether that file has changed since."""
     verified: dict[bytes, EpochCertificate] = field(default_factory=dict, init=False, compare=False)
     """A cache of the certificates that were verified against these rosters, by the SHA-256 of their envelope."""
 
@@ -124,18 +126,32 @@ class Profile:
         return self.earlier.get(digest, self.roster)
 
     def advance(self, envelopes: Sequence[bytes]) -> None:
-        """Pin the last of a chain of rosters, here and in the file if it can be written. This is the only way in which
-        a profile changes. Raises the errors of :func:`open_successor`."""
+        """Pin the last of a chain of rosters, here and in the file if it can be written.
+
+        Raises the errors of :func:`open_successor`."""
         newest, envelope, _ = pins_of(envelopes, self.roster)
         earlier = {each.digest: each for each in (self.roster, *map(peek_roster, envelopes[:-1]))}
+        self._pin(newest, envelope, earlier)
+        if self.path is not None:
+            with suppress(KeyquorumError):  # it is read-only, or another process was faster
+                follow_profile(self.path, envelopes)
+
+    def follow_file(self) -> None:
+        """Pin the file's roster, if another process has moved it to a successor of this one."""
+        if self.path is None or (stamp := _stamp(self.path)) == self.stamp:
+            return
+        with suppress(KeyquorumError):  # it may be half written
+            found = load_profile(self.path, expired=True)
+            object.__setattr__(self, "stamp", stamp)
+            if self.roster.digest in (found.roster.previous, *found.earlier):
+                self._pin(found.roster, found.roster_envelope, {**found.earlier, self.roster.digest: self.roster})
+
+    def _pin(self, newest: Roster, envelope: bytes, earlier: Mapping[str, Roster]) -> None:
         members = {"earlier": {**self.earlier, **earlier}, "quorum": newest.quorum_of(), "roster_envelope": envelope}
         for name, value in (*members.items(), ("roster", newest)):
             object.__setattr__(self, name, value)
         # Replaced keys could have signed a certificate that names the new roster, which was unknown until now.
         self.verified.clear()
-        if self.path is not None:
-            with suppress(KeyquorumError):  # it is read-only, or another process was faster
-                follow_profile(self.path, envelopes)
 
     def drill_identity(self) -> PublicIdentity:
         """The identity that signs drill reports. Raises :class:`StateError` (``NOT_FOUND``) if the profile has none."""
@@ -179,7 +195,7 @@ def load_profile(
     one, or is not signed by the pinned operators.
     """
     file = find_profile(path).absolute()  # the program may change its working folder later
-    base = file.parent
+    base, stamp = file.parent, _stamp(file)
     fields = parse_toml(read_bytes(file, "profile"), f"profile {file}")
     cluster = fields.text("cluster", max_length=64)
     coordinator = fields.text("coordinator")
@@ -233,7 +249,16 @@ def load_profile(
         drill,
         _earlier(roster, roster_path.parent / ROSTERS),
         path=file,
+        stamp=stamp,
     )
+
+
+def _stamp(file: Path) -> tuple[int, ...]:
+    try:
+        found = file.stat()
+    except OSError:
+        return ()
+    return found.st_ino, found.st_mtime_ns
 
 
 def pins_of(envelopes: Sequence[bytes], current: Roster) -> tuple[Roster, bytes, bytes]:

@@ -129,6 +129,7 @@ class Session:
 
     def connection(self, role: str | None = None) -> Connection:
         """The connection of ``role``: by default the owner's, if the profile has one."""
+        self.profile.follow_file()
         role = role or ("owner" if self.profile.owner is not None else "operator")
         if role not in self._connections:
             self._connections[role] = Connection(self.profile, self.profile.principal(role).tls, clock=self.clock)
@@ -137,6 +138,7 @@ class Session:
 
     def changes(self, role: str | None = None) -> Changes | None:
         """None if the roster names no oldest release, and so keeps the ways of release 0.2."""
+        self.profile.follow_file()
         return Changes(self.connection(role), self.profile) if self.profile.roster.cluster_id else None
 
     async def keep_up(self, key_id: str) -> None:
@@ -160,6 +162,7 @@ class Session:
 
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""
+        self.profile.follow_file()
         async with self._unlocking:
             principal = self.profile.principal(role)
             if role not in self._unlocked:

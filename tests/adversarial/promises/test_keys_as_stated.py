@@ -88,7 +88,9 @@ def connect(scene):
         text += f'[{role}]\nname = "{name}"\nkey = "{name}.key.json"\n'
         text += f'tls_certificate = "{tls}-cert.pem"\ntls_key = "{tls}-key.pem"\n'
     (committee.folder / "profile.toml").write_text(text)
-    return keyquorum.aio.connect(committee.folder / "profile.toml", passphrase=PASSPHRASE)
+    # With a shared file, an open client would get each roster from there, and not from the custodians.
+    (own := committee.folder / f"profile-{committee.roster.version}.toml").write_text(text)
+    return keyquorum.aio.connect(own, passphrase=PASSPHRASE)
 
 
 @pytest.fixture

@@ -193,6 +193,7 @@ class Ceremonies:
             raise RefusedError(
                 Reason.UNSUPPORTED, "this installation does not support the sealing suite", actual=suite[:64]
             )
+        await self._follow_roster(key_id)
         return await self.make(self._plan(Kind.GENERATE, key_id, 1, suite, policy, now), progress)
 
     async def rotate(self, key_id: str, *, now: int, progress: ProgressCallback) -> KeyRecord:
@@ -303,6 +304,7 @@ class Ceremonies:
 
     async def send(self, order: bytes, progress: ProgressCallback) -> KeyRecord | Ended:
         """Run an order that operators have signed one after the other."""
+        await self._follow_roster()
         roster = self._profile.roster
         plan = open_plan(order, roster.operator_identities(), 1).plan
         check_plan(plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=plan.quorum)
@@ -439,6 +441,12 @@ class Ceremonies:
                 raise StateError(Reason.STATE, f"ceremony {ceremony_id} can no longer be cancelled", actual=COMPLETED)
 
     # -- shared steps -------------------------------------------------------------------------------------------------
+
+    async def _follow_roster(self, *keys: str) -> None:
+        """An order counts only under the custodians' present roster."""
+        if self._profile.roster.cluster_id:
+            with suppress(KeyquorumError):  # the order itself reports what is wrong
+                await Changes(self._connection, self._profile).about_keys((), (), keys, quorum_only=True)
 
     def _plan(
         self,

@@ -323,10 +323,10 @@ class AsyncCipher:
         roster, keys = self._session.profile.roster, await self._session.unlocked("owner")
         if self._opened is not None and self._opened_under is not roster:
             self._forget()
-        self._opened_under = roster
         # Simultaneous calls share one. Earlier custodians could have stated a false identity of the team.
         if self._opened is None or self._opened.owner != keys.owner_identity:
             self._opened = Source(self._session, keys, self._scope, self._stock, self._seen)
+        self._opened_under = roster
 
     async def _new_keys(self, count: int) -> list[SlotKey]:
         """A key for each of the first items."""

@@ -1,0 +1,68 @@
+"""A running client uses the roster that a command with its profile would use."""
+
+import shutil
+
+import pytest
+
+import keyquorum.aio
+from keyquorum.cli import run
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.errors import Reason
+from keyquorum_core.operators.roster import RELEASE
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, call_newest, connect, fails, next_roster, older, scene
+from tests.support.custodian import PASSPHRASE
+
+__all__ = ["older", "scene"]
+
+
+def program(scene):
+    """A client whose files the scene does not change."""
+    folder = scene.committee.folder
+    shutil.copy(folder / "roster.json", folder / "pinned.json")
+    (folder / "own.toml").write_text(connect(scene).profile.path.read_text().replace("roster.json", "pinned.json"))
+    return keyquorum.aio.connect(folder / "own.toml", passphrase=PASSPHRASE)
+
+
+async def finish_upgrade(scene, client):
+    await next_roster(scene, oldest_release=RELEASE)
+    assert (
+        run(["roster", "follow", str(scene.committee.folder / "roster.json"), f"--profile={client.profile.path}"]) == 0
+    )
+    await scene.run(await scene.plan(Kind.ROTATE))
+    async with keyquorum.aio.connect(client.profile.path, passphrase=PASSPHRASE) as command:
+        status = await command.status()
+    assert (status.verified, list(status.not_promised)) == (True, [])
+
+
+async def test_after_the_upgrade_it_encrypts_nothing_under_a_retired_epoch(older, monkeypatch, tmp_path):
+    async with program(older) as client:
+        await client.encrypt("key-1", b"old", tmp_path / "old", **ABOUT)
+        await finish_upgrade(older, client)
+        call_newest(older, monkeypatch, 1)
+        await fails(Reason.EPOCH, client.encrypt("key-1", b"new", tmp_path / "new", **ABOUT))
+
+
+async def test_after_the_upgrade_its_cipher_works(older):
+    async with program(older) as client:
+        cipher = client.cipher("key-1", **ABOUT)
+        await fails(Reason.UNSUPPORTED, cipher.prepare())
+        await finish_upgrade(older, client)
+        assert await cipher.prepare() == 2
+
+
+@pytest.mark.parametrize("order", ["create", "rotate", "send"])
+async def test_an_order_follows_the_roster_at_the_latest_when_it_is_repeated(scene, order):
+    async with program(scene) as client:
+        await next_roster(scene)
+        async with connect(scene) as other:
+            signed = await other.order_rotation("key-1")
+        method, given = {
+            "create": (client.key_create, "key-2"),
+            "rotate": (client.key_rotate, "key-1"),
+            "send": (client.order_send, signed),
+        }[order]
+        try:
+            await method(given)
+        except keyquorum.KeyquorumError:
+            await method(given)
+        assert client.profile.roster == scene.committee.roster
