@@ -59,7 +59,8 @@ def difference(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
         if not plan.is_first:
             lines.append("! this custodian does not know the epoch before: compare with `keyquorum key show`")
         what = "a new key" if plan.is_first else "a new epoch"
-        return [*lines, f"+ {key}: {what}, {plan.quorum.words()}", f"+ policy: {_policy(plan)}"]
+        lines += [f"+ {key}: {what}, {plan.quorum.words()}", f"+ policy: {_policy(plan)}"]
+        return lines if plan.is_first else [*lines, *(f"+ {_who(each)}" for each in seat.roster.custodians)]
     before = followed.plan
     held = seat.keystore.epoch(plan.key_id, before.epoch)
     lines.append(f"- {key} epoch {before.epoch}: {'not held here,' if held is None else held.state} becomes retired")

@@ -28,16 +28,16 @@ __all__ = ["EpochRules", "confirm", "rules_of"]
 
 @dataclass(frozen=True, slots=True)
 class EpochRules:
-    """What an epoch's certificate says. ``terms`` is None if there is no certificate.
+    """What an epoch's certificate says. ``terms`` and ``epoch`` are None if there is no certificate.
 
-    ``unconfirmed`` is set if other custodians than the present ones have signed it. Then :func:`confirm` must succeed
-    before any answer is judged by these rules. ``may_be_older`` is false if its roster has a cluster id.
+    :func:`confirm` must succeed before each lease, because the roster can change while the work runs.
+    ``signed_under`` is the certificate's roster, if the worker knows it.
     """
 
     quorum: Quorum
     terms: LeaseTerms | None = None
-    unconfirmed: ClaimedEpoch | None = None
-    may_be_older: bool = True
+    epoch: ClaimedEpoch | None = None
+    signed_under: Roster | None = None
 
 
 def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
@@ -69,26 +69,33 @@ def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> Ep
             actual=f"{plan.key_id} epoch {plan.epoch}",
         )
     terms = LeaseTerms(plan.policy.lease_seconds, plan.policy.reattest_seconds)
-    # Without a cluster id, custodians may be of release 0.2, which makes no statements.
-    if not roster.cluster_id or (then is not None and same_committee(then, roster)):
-        return EpochRules(plan.quorum, terms)
-    epoch = ClaimedEpoch(plan.key_id, plan.epoch, certificate.digest)
-    return EpochRules(plan.quorum, terms, epoch, may_be_older=then is None or not then.cluster_id)
+    return EpochRules(plan.quorum, terms, ClaimedEpoch(plan.key_id, plan.epoch, certificate.digest), then)
 
 
 async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: float = 30.0) -> None:
     """Have the present custodians confirm the certificate, if they have not signed it. They are asked once for each
-    epoch and roster. Raises :class:`UnavailableError` (``NO_QUORUM``) after ``patience`` seconds."""
-    epoch = rules.unconfirmed
-    if epoch is None or link.confirmed.use(roster.digest + epoch.digest):
+    epoch and roster. Raises :class:`UnavailableError` (``NO_QUORUM``) after ``patience`` seconds, or (``UNAVAILABLE``)
+    if the rule has changed since the work began without a certificate."""
+    epoch, then = rules.epoch, rules.signed_under
+    # Without a cluster id, custodians may be of release 0.2, which makes no statements.
+    if not roster.cluster_id or (then is not None and same_committee(then, roster)):
         return
+    if epoch is None:
+        # Without a certificate, those who answer choose the lease. They could all be corrupt today.
+        if rules.quorum != roster.quorum_of():
+            message = "this work began without its epoch's certificate, and the quorum rule has changed since"
+            raise UnavailableError(Reason.UNAVAILABLE, message, next_step="Start the job or the agent again.")
+        return
+    if link.confirmed.use(roster.digest + epoch.digest):
+        return
+    may_be_older = then is None or not then.cluster_id
     deadline, pause = time.monotonic() + patience, 0.25
     while True:
         question = Question(secrets.token_hex(16), changes=(epoch.digest,), keys=(epoch.name,))
         answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question_message(question))))
         found = await asyncio.to_thread(Statements, roster, question, dict(answer.statements), dict(answer.problems))
         # A quorum of an earlier roster could invent a certificate, with a rule and a lease of its choice.
-        if _is_real(epoch, rules.quorum, found, roster.quorum_of(), may_be_older=rules.may_be_older):
+        if _is_real(epoch, rules.quorum, found, roster.quorum_of(), may_be_older=may_be_older):
             link.confirmed[roster.digest + epoch.digest] = True  # the coordinator could be hiding a later roster
             return
         if time.monotonic() + pause > deadline:

@@ -154,14 +154,14 @@ class EarlierQuorum:
     def __init__(self, committee, certificate, earlier, signer):
         self.committee, self.plan = committee, peek_certificate(certificate).plan
         keys = {index: RecipientKey.generate() for index in range(self.plan.quorum.seed_count)}
-        to = SealingKey("key-1", 1, 0, (), True, earlier, [each.public for each in keys.values()], b"")
+        to = SealingKey("key-1", self.plan.epoch, 0, (), True, earlier, [each.public for each in keys.values()], b"")
         self.root = os.urandom(32)
         about = Description("demo", "alice", signer.public, "service", "internal", layout="job")
         header = make_header(about, self.root, to, signer)
         self.parts, self.inputs = header.open_parts(keys), inputs_digest([DataInput(header.encoded)])
         service = Service(name="model", machines=({"sev-snp.measurement": MEASUREMENT.hex()},), listed=True)
         options = JobOptions(service=service, egress=("*",), sealed_key=header.encoded)
-        self.manifest = committee.manifest(options=options, owner_identity=signer.public)
+        self.manifest = committee.manifest(options=options, owner_identity=signer.public, epoch=self.plan.epoch)
         self.subject = manifest.subject(manifest.payload(self.manifest))
         rosters = [sign_roster(earlier, [committee.operator.identity])]
         self.job = pb.Job(
@@ -188,7 +188,7 @@ class EarlierQuorum:
             recipient_sha256=hashlib.sha256(recipient).hexdigest(),
             evidence_sha256=hashlib.sha256(evidence).hexdigest(),
             key_id="key-1",
-            epoch=1,
+            epoch=self.plan.epoch,
             time=int(time.time()),
             recipient="worker",
             development=True,
@@ -202,7 +202,9 @@ class EarlierQuorum:
             plain = encode_share(dict.fromkeys(indices, bytes(32)), terms)
             plain += encode_parts(self.inputs, [{index: self.parts[index] for index in indices}])
             sealed = seal(recipient, plain, share_info(leaf.hash(), name, recipient))
-            answer = sign_answer(window.answer_key, self.subject, leaf.hash(), name, "key-1", 1, window.number, sealed)
+            answer = sign_answer(
+                window.answer_key, self.subject, leaf.hash(), name, "key-1", leaf.epoch, window.number, sealed
+            )
             yield share(answer, window.statement)
 
 
