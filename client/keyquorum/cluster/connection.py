@@ -107,7 +107,7 @@ class Connection(CoordinatorConnection):
         global _connected_process
         check_process()
         _connected_process = os.getpid()
-        self._profile = profile
+        self._profile = self._shared = profile  # the first is replaced if the coordinator moves
         self._patience = patience
         self.changing = asyncio.Lock()
         """Held while a change is made. Simultaneous ones would make each other void."""
@@ -167,10 +167,10 @@ class Connection(CoordinatorConnection):
         """A workload gets a token and logs in, unless it has done so. It then renews both in the background."""
         if (workload := self._workload) is None:
             return
-        if not workload.is_usable(self._profile.roster, self.clock()):
+        if not workload.is_usable(self._shared.roster, self.clock()):
             async with self._logging_in:
                 backoff = self.backoff()
-                while not workload.is_usable(self._profile.roster, self.clock()):
+                while not workload.is_usable(self._shared.roster, self.clock()):
                     try:
                         await self._log_in(workload)
                         break
@@ -181,7 +181,7 @@ class Connection(CoordinatorConnection):
             self._renewing = asyncio.create_task(self._keep_logged_in(workload))
 
     async def _log_in(self, workload: Workload) -> None:
-        await workload.renew(self._profile.roster, *_place(self._profile)[1:], self.clock)
+        await workload.renew(self._shared.roster, *_place(self._profile)[1:], self.clock)
 
     async def _keep_logged_in(self, workload: Workload) -> None:
         """Transfers and waiting calls outlast a token."""
@@ -192,7 +192,7 @@ class Connection(CoordinatorConnection):
                     await self._log_in(workload)
             except KeyquorumError as error:
                 _LOG.warning("the workload's token was not renewed: %s", error)
-                if not workload.is_usable(self._profile.roster, self.clock()):  # the next call tries again
+                if not workload.is_usable(self._shared.roster, self.clock()):  # the next call tries again
                     self._renewing = None
                     return
 

@@ -137,14 +137,25 @@ class Profile:
                 follow_profile(self.path, envelopes)
 
     def follow_file(self) -> None:
-        """Pin the file's roster, if another process has moved it to a successor of this one."""
+        """Pin the file's roster, if another process has moved it to a later version."""
         if self.path is None or (stamp := _stamp(self.path)) == self.stamp:
             return
-        with suppress(KeyquorumError):  # it may be half written
+        # An invalid file is read again once a second, because its roster may still be on the way.
+        if (tried := (*stamp, int(time.monotonic()))) == self.stamp:
+            return
+        object.__setattr__(self, "stamp", tried)
+        with suppress(KeyquorumError):
             found = load_profile(self.path, expired=True)
             object.__setattr__(self, "stamp", stamp)
-            if self.roster.digest in (found.roster.previous, *found.earlier):
-                self._pin(found.roster, found.roster_envelope, {**found.earlier, self.roster.digest: self.roster})
+            own, new = self.roster, found.roster
+            # A copied profile can lack the rosters in between. A command would trust it all the same.
+            if new.cluster == own.cluster and own.cluster_id in ("", new.cluster_id) and new.version > own.version:
+                is_linked = own.digest in (new.previous, *found.earlier)
+                if not is_linked and any(each.version == own.version + 1 for each in (new, *found.earlier.values())):
+                    object.__setattr__(self, "earlier", {})  # former operators have forged the roster in use
+                    self._pin(new, found.roster_envelope, found.earlier)
+                else:
+                    self._pin(new, found.roster_envelope, {**found.earlier, own.digest: own})
 
     def _pin(self, newest: Roster, envelope: bytes, earlier: Mapping[str, Roster]) -> None:
         members = {"earlier": {**self.earlier, **earlier}, "quorum": newest.quorum_of(), "roster_envelope": envelope}

@@ -63,7 +63,8 @@ class Session:
         confirm_grace: float = CONFIRM_GRACE,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self.profile = profile
+        self.pinned = profile
+        """The profile without a look at its file. Any thread may read it."""
         self._passphrase = passphrase
         self.grace = confirm_grace
         self.reason = os.environ.get("KEYQUORUM_REASON", "")
@@ -77,6 +78,12 @@ class Session:
         self._learned = _Learned(profile.roster)
         self.recipients = Recipients()
         self.other_id: dict[str, str] = {}  # the two ids of each verified file, until they are deregistered
+
+    @property
+    def profile(self) -> Profile:
+        """The profile, with the roster that its file pins now."""
+        self.pinned.follow_file()
+        return self.pinned
 
     async def __aenter__(self) -> Self:
         return self
@@ -129,7 +136,7 @@ class Session:
 
     def connection(self, role: str | None = None) -> Connection:
         """The connection of ``role``: by default the owner's, if the profile has one."""
-        self.profile.follow_file()
+        self.pinned.follow_file()
         role = role or ("owner" if self.profile.owner is not None else "operator")
         if role not in self._connections:
             self._connections[role] = Connection(self.profile, self.profile.principal(role).tls, clock=self.clock)
@@ -138,7 +145,6 @@ class Session:
 
     def changes(self, role: str | None = None) -> Changes | None:
         """None if the roster names no oldest release, and so keeps the ways of release 0.2."""
-        self.profile.follow_file()
         return Changes(self.connection(role), self.profile) if self.profile.roster.cluster_id else None
 
     async def keep_up(self, key_id: str) -> None:
@@ -162,7 +168,6 @@ class Session:
 
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""
-        self.profile.follow_file()
         async with self._unlocking:
             principal = self.profile.principal(role)
             if role not in self._unlocked:

@@ -19,6 +19,7 @@ async def test_many_ciphers_keep_no_more_than_one_and_a_busy_one_loses_its_own_k
     def keep(one, count):
         slots = [os.urandom(SLOT_BYTES) for _ in range(count)]
         keys = [SlotKey(bytes(32), 1, each, bytes(KEY_CHECK_SIZE), os.urandom(32)) for each in slots]
+        one._opened_under = session.pinned.roster
         one._keep(keys, cipher._now() + 3600, one._reading)
         return keys[-1].encrypt(bytes(cipher.NONCE_BYTES), b"kept", b"")
 

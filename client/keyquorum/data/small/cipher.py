@@ -297,8 +297,8 @@ class AsyncCipher:
         return key.encrypt(os.urandom(NONCE_BYTES), plaintext, associated_data)
 
     def _for_writing(self) -> SlotKey | None:
-        """The kept key, until its time ends or a look-up finds a rotation."""
-        kept = self._writing
+        """The kept key, until its time ends or a look-up finds a rotation or a roster."""
+        kept = self._writing if self._is_present() else None
         return None if kept is None or _now() >= kept[1] or kept[0].epoch < self._seen.epoch else kept[0]
 
     def _decrypt_at_once(self, ciphertext: bytes, associated_data: bytes) -> bytes | None:
@@ -306,11 +306,15 @@ class AsyncCipher:
         if type(ciphertext) is not bytes or type(associated_data) is not bytes or len(ciphertext) < OVERHEAD:
             return None
         kept = self._reading.get(ciphertext[:HEADER_BYTES])
-        if kept is None or _now() >= kept[1]:
+        if kept is None or _now() >= kept[1] or not self._is_present():
             return None
         Header.require_size(ciphertext)
         check_sizes(b"", associated_data)
         return kept[0].decrypt(ciphertext, associated_data)
+
+    def _is_present(self) -> bool:
+        """Whether the kept keys are from the pinned roster. Earlier custodians could have invented them."""
+        return self._opened_under is self._session.pinned.roster
 
     async def _source(self) -> Source:
         if self._opened_under is not self._session.profile.roster and not self._closed:
@@ -359,7 +363,7 @@ class AsyncCipher:
             return await self._ask(headers)
         now, keys = _now(), _Keys()
         for each in headers:
-            if (kept := self._reading.get(each)) is not None and now < kept[1]:
+            if (kept := self._reading.get(each)) is not None and now < kept[1] and self._is_present():
                 keys[each] = kept[0]
         missing = headers.keys() - keys.keys()
         tasks = {self._fetching[each] for each in missing if each in self._fetching}
