@@ -260,6 +260,10 @@ class Changes:
         return Question(secrets.token_hex(16), tuple(tags), tuple(sorted(set(changes))), self._history())
 
     async def _reading(self, question: Question, claimed: Claimed[pb.StateResponse]) -> Reading:
+        if version := self._profile.gap_after():  # keys that were made under the skipped rosters need them
+            with contextlib.suppress(KeyquorumError):
+                sent = await self._connection.unary(self._stub.State, pb.StateRequest(rosters_after=version))
+                self._profile.fill_gap(list(to_verify(sent).contents.values()))
         answer = to_verify(claimed)
         envelopes, problems = dict(answer.statements), dict(answer.problems)
         statements = await asyncio.to_thread(Statements, self._profile.roster, question, envelopes, problems)

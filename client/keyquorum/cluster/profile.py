@@ -157,6 +157,19 @@ class Profile:
                 else:
                     self._pin(new, found.roster_envelope, {**found.earlier, own.digest: own})
 
+    def gap_after(self) -> int:
+        """The version after which a copied profile has skipped rosters that the ledger has, or 0."""
+        known = {each.version: each for each in (self.roster, *self.earlier.values())}
+        first = min(known)
+        later = (each for each in known.values() if each.version > first and each.first_roster)
+        return first if any(each.previous not in self.earlier for each in later) else 0
+
+    def fill_gap(self, envelopes: Sequence[bytes]) -> None:
+        """Anyone may supply these, because each roster names the digest of the one before."""
+        from keyquorum_core.operators.succession import earlier_rosters
+
+        self._pin(self.roster, self.roster_envelope, earlier_rosters(self.roster, envelopes))
+
     def _pin(self, newest: Roster, envelope: bytes, earlier: Mapping[str, Roster]) -> None:
         members = {"earlier": {**self.earlier, **earlier}, "quorum": newest.quorum_of(), "roster_envelope": envelope}
         for name, value in (*members.items(), ("roster", newest)):

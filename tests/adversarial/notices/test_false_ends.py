@@ -42,7 +42,10 @@ def test_a_waiting_transfer_is_not_reported_as_cancelled(tmp_path, command):
             )
 
         profile = SimpleNamespace(
-            roster=c.roster, state_dir=tmp_path / "s", principal=lambda _: SimpleNamespace(actor="", name="hospital")
+            roster=c.roster,
+            gap_after=lambda: 0,
+            state_dir=tmp_path / "s",
+            principal=lambda _: SimpleNamespace(actor="", name="hospital"),
         )
         connection = SimpleNamespace(channel=Mock(), unary=answer, clock=c.clock)
         session = SimpleNamespace(profile=profile, clock=c.clock, unlocked=AsyncMock(return_value=scene.hospital))

@@ -43,7 +43,9 @@ class Liar(Coordinator):
             return StateResponse(statements=statements, contents=known)
 
         connection = SimpleNamespace(channel=Mock(), unary=answer, clock=self.committee.clock)
-        made = Changes(connection, SimpleNamespace(roster=self.committee.roster, state_dir=Path(os.devnull)))
+        made = Changes(
+            connection, SimpleNamespace(roster=self.committee.roster, gap_after=lambda: 0, state_dir=Path(os.devnull))
+        )
         made.enter = self.enter
         return made
 
