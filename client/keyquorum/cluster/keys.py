@@ -225,7 +225,12 @@ def open_certificate(envelope: bytes, profile: Profile) -> EpochCertificate:
     roster = profile.roster_of(certificate.plan.roster_digest)
     mark = Mark(profile.state_dir, b"certificate", roster.digest.encode(), hashlib.sha256(envelope).digest())
     if not mark.is_set():
-        verify_certificate(unverified, certificate, roster)
+        try:
+            verify_certificate(unverified, certificate, roster)
+        except RefusedError as error:
+            if roster.digest != certificate.plan.roster_digest and not error.next_step:
+                error.next_step = "Your profile lacks this epoch's roster. A copy needs the folder `rosters` too."
+            raise
         mark.set()
     cluster = certificate.plan.cluster
     if cluster != profile.cluster:

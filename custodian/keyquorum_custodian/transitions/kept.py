@@ -155,7 +155,8 @@ class Kept:
             return []
         return [
             f"the new ledger lacks {len(kept)} changes that this custodian keeps from the old one. Their signers must"
-            " repeat them before a custodian is added or restored; see docs/guides/coordinator/ledger.md"
+            " repeat them before a custodian is added or restored, except a cancelled transfer; see"
+            " docs/guides/coordinator/ledger.md"
         ]
 
     def _is_spent(self, tag: str, kept: InForce, now: int) -> bool:
