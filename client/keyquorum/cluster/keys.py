@@ -229,7 +229,7 @@ def open_certificate(envelope: bytes, profile: Profile) -> EpochCertificate:
             verify_certificate(unverified, certificate, roster)
         except RefusedError as error:
             if roster.digest != certificate.plan.roster_digest and not error.next_step:
-                error.next_step = "Your profile lacks this epoch's roster. A copy needs the folder `rosters` too."
+                error.next_step = "It names an unknown roster. If you copied the profile, copy its folder `rosters`."
             raise
         mark.set()
     cluster = certificate.plan.cluster

@@ -172,7 +172,8 @@ class Restoration:
         return mark
 
     def _judge(self, mark: Mark, nonce: bytes, now: int, testimonies: Sequence[bytes]) -> Proof:
-        without = approved_without(self._keystore, mark)
+        # A liar that has testified could now be silent, so that a late testimony never counts.
+        without = self._roster.quorum_of().ids if mark.proved_at else approved_without(self._keystore, mark)
         try:
             proof = judge(
                 testimonies,
@@ -188,6 +189,8 @@ class Restoration:
             if not mark.proved_at:
                 self._restore_state.change(ask_without(self._keystore, self._approvals, mark, error))
             raise
+        if mark.proved_at:
+            proof = dataclasses.replace(proof, missing=tuple(each for each in proof.missing if each in mark.without))
         if mark.proved_at and len(proof.missing) >= len(mark.without):
             raise StateError(
                 Reason.RESTORED,

@@ -239,8 +239,8 @@ class Decisions:
         return True
 
     def _meets_custodians(self, before: Voters, cosigned: set[str], staying: set[str]) -> bool:
-        """Whether an honest custodian of that roster has cosigned, or has stopped."""
-        heard = staying & {*cosigned, *self._restore_state.unheard}
+        """Whether an honest custodian of that roster has cosigned."""
+        heard = staying & cosigned  # one whose testimony is missing may only be away, and know of a decision
         # Witnesses do not keep all custodians together from deciding another history.
         if self._me not in staying and not before.trust.quorum.is_qualified(heard):  # noqa: SIM103  # check
             return False
