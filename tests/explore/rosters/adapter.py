@@ -217,7 +217,8 @@ class _Admin:
     def __init__(self, me: Voter, installed: Link, shown: Shown) -> None:
         self._installed, self._shown = installed, shown
         others = (each for each in installed.custodians if each != me)
-        self.unheard = tuple(each.name for each in others if me.restored and each.bit & shown.stopped)
+        # An admin approves a return also without a custodian that is only away.
+        self.unheard = tuple(each.name for each in others if me.restored)
 
     def approved(self, _about: Sequence[str], lines: Sequence[str]) -> bool:
         installed, text = self._installed, " ".join(lines)
