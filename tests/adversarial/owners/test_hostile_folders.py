@@ -30,7 +30,8 @@ FIFO = object()
 def digest_of(folder):
     """``grant_digest`` of a client without keys or a connection."""
     roster = SimpleNamespace(oldest_release="0.3")
-    client = GrantMethods(Session(SimpleNamespace(owner=SimpleNamespace(name="hospital"), roster=roster)))
+    profile = SimpleNamespace(owner=SimpleNamespace(name="hospital"), roster=roster, follow_file=lambda: None)
+    client = GrantMethods(Session(profile))
     return asyncio.run(client.grant_digest(folder, data="hospital/cohort"))
 
 
