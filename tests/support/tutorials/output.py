@@ -22,7 +22,9 @@ _VARYING = {
     "confirmation": r"^ +key +(?:not )?confirmed$",
     "port": r"(?<=127\.0\.0\.1:)\d{5}\b",
 }
-_SLOW_CUSTODIAN = re.compile(r"warning: (?:the job's key is not confirmed|custodian \S+ did not take part): .*")
+_ON_A_SLOW_MACHINE = re.compile(
+    r"warning: (?:the job's key is not confirmed|custodian \S+ did not take part): .*|it waits for .*"
+)
 
 
 def comparable(output, varies=()):
@@ -32,4 +34,4 @@ def comparable(output, varies=()):
     for name, pattern in _VARYING.items():
         output = re.sub(pattern, f"<{name}>", output, flags=re.MULTILINE)
     lines = (re.sub("─+", "─", " ".join(line.split())) for line in output.splitlines())
-    return [line for line in lines if line not in ("", "…") and not _SLOW_CUSTODIAN.fullmatch(line)]
+    return [line for line in lines if line not in ("", "…") and not _ON_A_SLOW_MACHINE.fullmatch(line)]

@@ -93,7 +93,7 @@ def test_a_block_cannot_escape_its_test_by_mistake(text):
 def test_only_varying_values_may_differ():
     shown = "job orqeyrrs2h25rqp5vj7igjqfaf ran 2026-12-26 14:28:26 UTC: exit code 0, sha256:437b9b232b1d"
     again = "job   k6iczahqxclvtsuoiemezgulbq ran 2027-01-02 03:04:05 UTC: exit code 0, sha256:00aa9b232b1d\n\n"
-    assert comparable(shown) == comparable(again)
+    assert comparable(shown) == comparable(again) == comparable(f"it waits for a worker\n{again}")
     for other in (again.replace("code 0", "code 1"), again.replace("ran", "failed"), again + "warning: x\n"):
         assert comparable(shown) != comparable(other)
 
