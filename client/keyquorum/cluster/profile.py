@@ -172,8 +172,9 @@ class Profile:
         true = {each.version - 1: each.previous for each in (self.roster, *found.values())}
         # Former operators may have forged a roster that this client used before.
         kept = {digest: each for digest, each in self.earlier.items() if true.get(each.version, digest) == digest}
-        object.__setattr__(self, "earlier", kept)
-        self._pin(self.roster, self.roster_envelope, found)
+        if {*kept, *found} != {*self.earlier}:
+            object.__setattr__(self, "earlier", kept)
+            self._pin(self.roster, self.roster_envelope, found)
 
     def _pin(self, newest: Roster, envelope: bytes, earlier: Mapping[str, Roster]) -> None:
         members = {"earlier": {**self.earlier, **earlier}, "quorum": newest.quorum_of(), "roster_envelope": envelope}

@@ -11,6 +11,7 @@ A roster has the oldest payload type that can express it. :func:`open_roster`, :
 
 from __future__ import annotations
 
+import copy
 import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -105,6 +106,7 @@ MAX_WITNESSES: Final = 16
 MAX_COSIGNERS: Final = (MAX_SIGNATURES - 2) // 2
 """The number of custodians whose two cosignatures fit into one checkpoint, next to the two lines of the log."""
 _MAX_ENVELOPE: Final = 2 * MAX_ROSTER
+_KEPT_BYTES: Final = 1 << 18
 _FAMILY: Final = "application/vnd.keyquorum.roster."
 
 
@@ -298,6 +300,14 @@ class Roster:
     def parse(payload: bytes) -> Roster:
         """Strict inverse of :meth:`payload`. Does not verify signatures; :func:`open_roster` does. Raises the errors of
         the constructor."""
+        if len(payload) > _KEPT_BYTES:
+            return Roster._parse(payload)
+        roster = copy.copy(_parse_once(bytes(payload)))
+        object.__setattr__(roster, "quorum", roster.quorum_of().rule)  # the only member that a caller could change
+        return roster
+
+    @staticmethod
+    def _parse(payload: bytes) -> Roster:
         fields = Fields(loads(payload, "roster", max_bytes=MAX_ROSTER, max_depth=24), "roster")
         if ("witnesses" in fields) != ("witnesses_needed" in fields):
             raise MalformedError(Reason.MALFORMED, "a roster must have both witnesses and witnesses_needed, or neither")
@@ -308,6 +318,10 @@ class Roster:
             )
         object.__setattr__(roster, "_digest", hashlib.sha256(payload).hexdigest())
         return roster
+
+
+# Many parts of a node read the same few rosters.
+_parse_once: Final = lru_cache(maxsize=8)(Roster._parse)
 
 
 def _check_unique(values: Iterable[object], what: str) -> None:

@@ -324,3 +324,9 @@ def test_a_card_for_another_name_than_the_witness_keys_cannot_be_made() -> None:
         EnrolmentCard("demo", dataclasses.replace(CUSTODIANS[0], witness_key=witness(1, "ch-2")), NOW)
     with pytest.raises(MalformedError):
         EnrolmentCard("prod", CUSTODIANS[0], NOW)
+
+
+def test_a_change_to_a_parsed_rule_reaches_no_other_reader() -> None:
+    Roster.parse(ROSTER.payload()).quorum["at_least"] = 1
+    again = Roster.parse(ROSTER.payload())
+    assert (again, again.digest) == (ROSTER, ROSTER.digest)
