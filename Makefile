@@ -20,10 +20,13 @@ demo: $(STAMP)
 	$(BIN)/keyquorum demo
 
 # Three processes keep two cores busy, because many tests wait for the services' timers. Files run in the order of their
-# names, so that the short unit tests fill all processes at the end.
-test: $(STAMP)
+# names, so that the short unit tests fill all processes at the end. `make test` runs every test, but only some cases of
+# those in tests/sampled.txt.
+.PHONY: test-all
+test: SAMPLE := --sample
+test test-all: $(STAMP)
 	scripts/system_packages.sh
-	$(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
+	$(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder $(SAMPLE)
 
 # The real Kubernetes, Helm, Prometheus and object stores, in a network namespace with no way out.
 .PHONY: test-interop
