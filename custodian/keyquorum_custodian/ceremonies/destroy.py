@@ -18,6 +18,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.destroy import (
     CONSENT_TYPE,
     DESTRUCTION_RECEIPT_TYPE,
@@ -184,13 +185,17 @@ class Destroying:
 
         An old disk or backup would bring them back, because the ledger has no erasures from before the upgrade."""
         seat = self._seat
-        for held in seat.epochs.all():
-            name = f"{held.key_id}/{held.epoch}"
+        stored = {(each.key_id, each.epoch): each.certificate_digest for each in seat.epochs.all()}
+        for where in seat.restore_state.withheld:  # not in use, but their seeds are on the disk
+            if (row := seat.keystore.epoch(*where)) is not None and row.state != DESTROYED:
+                stored[where] = peek_certificate(row.certificate).digest
+        for (key_id, epoch), digest in stored.items():
+            name = f"{key_id}/{epoch}"
             imported = seat.changes.newest(old_epoch(name))
             # A quorum has listed it as erased, so an honest custodian had the consents of all.
-            if imported is not None and imported.means == f"{name}/{held.certificate_digest}":
-                seat.epochs.remove(held.key_id, held.epoch)
-                self._erase(held.key_id, held.epoch, None)
+            if imported is not None and imported.means == f"{name}/{digest}":
+                seat.epochs.remove(key_id, epoch)
+                self._erase(key_id, epoch, None)
                 with contextlib.suppress(StateError):  # as in `carry_out`
                     seat.keystore.scrub()
 

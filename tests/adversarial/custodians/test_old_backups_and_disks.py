@@ -330,6 +330,25 @@ def test_an_epoch_that_was_destroyed_before_the_upgrade_does_not_come_back(scene
     assert not node.keystore.select("SELECT 1 FROM seeds")
 
 
+def test_an_old_disk_loses_the_seeds_of_a_withheld_epoch_at_the_import(scene, tmp_path):
+    committee = scene.committee
+    backup = restoring.back_up(committee, ME)
+    Destroy(committee, "key-1", 1).approve().erase()
+    restoring.wreck_and_restore(committee, ME, backup)
+    restoring.approve(node := committee.open(ME))
+    nonce = node.restoration.challenge()[0]
+    assert set(node.restoration.vouch(nonce, restoring.all_say(committee, ME, nonce)).withhold) == {("key-1", 1)}
+    copy = copy_disk(committee, tmp_path / "copy")
+    Destroy(committee, "key-1", 1).approve().erase()
+    let_ledger_decide(committee)
+    enter(committee, *offers(committee))
+    (copy / "roster.json").write_bytes(committee.roster_envelope)
+    node = reset_disk(committee, copy)
+    vouch(committee)
+    assert ME in serving(committee)
+    assert not node.keystore.select("SELECT 1 FROM seeds")
+
+
 # -- disks: these tests show the stated limits -------------------------------------------------------------------------
 
 
