@@ -84,7 +84,7 @@ def other_payloads(payload):
         yield name, dumps(payload | {"body": each})
     for key, values in {"cluster": ["zz"], "last_moment": [0, 1], "replaces": ["", "a" * 64]}.items():
         yield from ((f"{key} {each}", dumps(payload | {key: each})) for each in values)
-    if payload["kind"] == "revocations" and body["revoked"]:
+    if payload["kind"] == "revocations" and body.get("revoked"):
         for target, kind, text in product(("hardware", "measurement"), (*HARDWARE, "other"), IDS):
             entry = {"target": target, "subject": f"{kind}:{text}", "reason": "broken", "at": 1}
             owner = entry | {"target": "owner", "subject": "a" * 64}  # its mark shows that the list was read
