@@ -12,6 +12,7 @@ import os
 import re
 import traceback
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import cache
 from itertools import count, product
 
@@ -111,6 +112,26 @@ class Trial:
             if claim and not self._agrees(None):
                 yield f"part {part} is lost ({lie.name}, without {absent or 'no one'}), but it reports {claim!r}"
 
+    def faults_of_a_running_client(self):
+        """The client has seen the older state, and keeps its memory and its folder while another changes the state."""
+        scene, liar = self._scene, self._stage.liar
+        me = Person(self._stage, "alice", f"n{next(_numbers)}", self._folder)
+        elsewhere = replace(me)  # with the same facts
+        with elsewhere.connected():
+            scene.prepare(elsewhere)
+        with me.connected():
+            with liar.recording() as past:
+                self._way(me)
+            with elsewhere.connected():
+                scene.change(elsewhere)
+                truth = scene.truth(elsewhere)
+            for rpc in dict.fromkeys(each.rpc for each in past):
+                with liar.lying(rpc, Lie.REPLAY, past, max(4, 2 * len(past))), suppress(*_REFUSALS):
+                    if (found := self._way(me)) != truth:
+                        yield f"{rpc} {Lie.REPLAY}: returned {found!r}"
+            if (found := self._way(me)) != truth:
+                yield f"after the lies: returned {found!r}"
+
     def _prepare(self):
         scene = self._scene
         self._me = me = Person(self._stage, "alice", f"n{next(_numbers)}", self._folder)
@@ -201,6 +222,16 @@ def test_a_reported_success_is_true_whatever_the_coordinator_says(name, stages, 
     assert trial.told
 
 
+@pytest.mark.parametrize(
+    "name", [name for name, scene in SCENES.items() if isinstance(scene, Resolving) and (SOAK or name in ALWAYS)]
+)
+def test_a_running_client_reports_nothing_that_was_replaced(name, stages, tmp_path):
+    scene = SCENES[name]
+    assert (
+        list(Trial(scene, scene.ways[name], stages(scene.setting), None, tmp_path).faults_of_a_running_client()) == []
+    )
+
+
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", [*BY_ID.ways, *IN_PARTS * SOAK])
 def test_a_report_is_true_of_each_part_also_while_a_custodian_is_absent(name, stage, tmp_path):
@@ -269,6 +300,15 @@ def test_revoking_a_revoked_subject_voids_a_withheld_lift(stage, tmp_path):
 
         assert not asyncio.run(enter_late()).applied
         assert scene.done(me)
+
+
+def test_a_client_that_keeps_its_first_answer_is_found_out(stage, tmp_path):
+    scene, kept = SCENES["key_export"], {}
+
+    def way(me):
+        return kept.setdefault(me.client, scene.ways["key_export"](me))
+
+    assert "after the lies: returned 1" in list(Trial(scene, way, stage, None, tmp_path).faults_of_a_running_client())
 
 
 def test_a_client_that_believes_the_coordinator_is_found_out(stage, tmp_path):
