@@ -186,3 +186,10 @@ async def test_a_witness_that_hangs_up_is_a_problem_that_others_see() -> None:
                 await asyncio.sleep(0.01)
         running.cancel()
     assert witnesses.states["w1"].problem.startswith("UNAVAILABLE")
+
+
+async def test_a_witness_is_asked_again_after_a_false_size():
+    answers = [http(500, b""), http(409, b"999999\n", "text/x.tlog.size")]
+    async with answering(lambda writer: says(answers.pop())(writer)) as url:
+        witnesses = asking(Log(), url, *Cosigner.generate("w1.example").keys)
+        assert [(await refusal(witnesses)).reason for _ in range(2)] == [Reason.LEDGER_CONFLICT, Reason.UNAVAILABLE]

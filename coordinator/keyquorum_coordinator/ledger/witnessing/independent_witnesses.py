@@ -115,11 +115,12 @@ class IndependentWitnesses:
             if state.size > target.checkpoint.size:
                 target = await self._sequencer.reach(state.size)
             if state.size > target.checkpoint.size:
+                claimed, state.size = state.size, 0  # no one has signed this size, so ask again next time
                 raise RefusedError(
                     Reason.LEDGER_CONFLICT,
                     f"the ledger was rolled back: witness {witness.name} has cosigned more leaves than it has now",
                     expected=f"at most {target.checkpoint.size} leaves",
-                    actual=f"{state.size} leaves",
+                    actual=f"{claimed} leaves",
                     next_step="Restore the newest backup of the ledger",
                 )
             proof = await self._sequencer.consistency(state.size, target.checkpoint.size)
