@@ -1,6 +1,7 @@
 """Promise: a hostile coordinator cannot leave a log that an honest one can neither serve nor continue."""
 
 from contextlib import closing, suppress
+from dataclasses import replace
 
 import pytest
 
@@ -62,6 +63,21 @@ async def test_a_log_with_an_unreadable_bundle_can_be_continued(scene, fault):
     await go_on(scene, before=damage, from_custodians=True)
     assert await settled(scene, withdrawal(scene.committee, service="other"))
     assert knowing_decided(scene.committee, change)
+
+
+async def test_a_store_that_is_away_does_not_count_as_lost(scene, tmp_path):
+    """The new log would lack the submissions of all waiting jobs."""
+    config, now = scene.running.config, int(scene.committee.clock())
+    away = replace(config, ledger_database=f"postgresql+psycopg://keyquorum@/ledger?host={tmp_path}")
+
+    def attempt():
+        with closing(open_log(config)) as log:
+            given = {"checkpoint": log.latest.encode(), "database": "other.db", "origin": "demo/ledger-9"}
+        with closing(Database(make_engine(config.database_url))) as jobs, pytest.raises(UnavailableError) as caught:
+            continue_log(away, jobs, now=now, **given)
+        assert "--from-custodians" in caught.value.next_step
+
+    await go_on(scene, before=attempt)
 
 
 async def test_a_checkpoint_of_the_highest_size_does_not_prevent_a_continuation(scene):

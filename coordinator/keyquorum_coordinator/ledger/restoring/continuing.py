@@ -218,11 +218,13 @@ def _submissions(leaves: Iterator[bytes], jobs: Database) -> Iterator[list[tuple
 
 
 def _old_leaves(config: CoordinatorConfig, *, gaps: bool = False) -> Iterator[bytes]:
-    """With ``gaps``, unreadable bundles are left out. The admin decides that, because a store may only be away."""
+    """With ``gaps``, unreadable parts are left out. The admin decides that, because a store may only be away."""
     try:
         old = open_log(config, unconfirmed=True)
-    except KeyquorumError:  # its stores are lost; owners can submit again
-        return
+    except KeyquorumError as error:
+        if isinstance(error, UnavailableError) and not gaps:
+            raise _unreadable("a store", error) from None
+        return  # its stores are lost; owners can submit again
     try:
         size = min(old.size, old.latest.checkpoint.size)
         for index in range(-(-size // TILE_WIDTH)):
@@ -231,14 +233,18 @@ def _old_leaves(config: CoordinatorConfig, *, gaps: bool = False) -> Iterator[by
                 yield from decode_bundle(old.tile(bundle), bundle.width)
             except KeyquorumError as error:
                 if not gaps:
-                    raise UnavailableError(
-                        Reason.STORAGE,
-                        f"{bundle.path} of the old log cannot be read: {error.message}",
-                        actual=error.actual,
-                        next_step="Repair the store. If these leaves are lost for good, add --from-custodians",
-                    ) from None
+                    raise _unreadable(bundle.path, error) from None
     finally:
         old.close()
+
+
+def _unreadable(part: str, error: KeyquorumError) -> UnavailableError:
+    return UnavailableError(
+        Reason.STORAGE,
+        f"{part} of the old log cannot be read: {error.message}",
+        actual=error.actual,
+        next_step="Repair the store. If these leaves are lost for good, add --from-custodians",
+    )
 
 
 def _changes(config: CoordinatorConfig, jobs: Database) -> list[tuple[bytes, bytes]]:
