@@ -638,7 +638,13 @@ class Witnesses:
 
     async def _publish(self, target: SignedCheckpoint, lines: Mapping[str, Sequence[NoteSignature]]) -> None:
         """Store a quorum's verified cosignatures, and wake the callers that wait for a proof."""
-        await self._sequencer.add_cosignatures(target, [line for name in self._chosen(lines) for line in lines[name]])
+        now = int(self._clock())
+        times = {name: max(int.from_bytes(line.signature[:8], "big") for line in lines[name]) for name in lines}
+        # A liar could date its cosignature so late that it counts here, but not where the clock is a second behind.
+        chosen = self._chosen(lines, lambda name: max(0, times[name] - now))
+        if len(chosen) > MAX_COSIGNERS:
+            chosen = self._chosen(lines)
+        await self._sequencer.add_cosignatures(target, [line for name in chosen for line in lines[name]])
         waiting, self._cosigned = self._cosigned, asyncio.Event()
         waiting.set()
 
@@ -709,9 +715,11 @@ class Witnesses:
             self._cosignatures.take(custodian, seen.current[custodian], target, out[custodian])
         return out
 
-    def _chosen(self, cosigned: Iterable[str]) -> list[str]:
-        """A quorum that fits into one note. The choice stays the same from round to round if possible."""
-        chosen = sorted(cosigned)
+    def _chosen(self, cosigned: Iterable[str], ahead: Callable[[str], int] = lambda name: 0) -> list[str]:
+        """A quorum that fits into one note. The choice stays the same from round to round if possible.
+
+        Those whose time is most seconds ``ahead`` are left out first."""
+        chosen = sorted(cosigned, key=lambda name: (ahead(name), name))
         for name in reversed(list(chosen)):
             if len(chosen) <= MAX_COSIGNERS:
                 break

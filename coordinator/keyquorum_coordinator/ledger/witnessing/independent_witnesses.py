@@ -123,8 +123,9 @@ class IndependentWitnesses:
                     actual=f"{claimed} leaves",
                     next_step="Restore the newest backup of the ledger",
                 )
-            proof = await self._sequencer.consistency(state.size, target.checkpoint.size)
-            body = AddCheckpoint(state.size, proof, bare(target).encode()).encode()
+            known = state.size  # another request to this witness can change it meanwhile
+            proof = await self._sequencer.consistency(known, target.checkpoint.size)
+            body = AddCheckpoint(known, proof, bare(target).encode()).encode()
             answer = await post(f"{witness.url}/add-checkpoint", body, seconds=_SECONDS, max_bytes=MAX_NOTE)
             if answer.status != 409:
                 state.cosigned_at = self._take(witness, target, answer)
