@@ -17,7 +17,7 @@ from typing import Protocol
 
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
-from keyquorum_core.ceremony.states import MAKING, Kind
+from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, Kind
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.policy.facts import Entity, custodian_entity
 from keyquorum_custodian.ceremonies.context import CeremonySeat
@@ -99,14 +99,20 @@ class OwnPolicy:
         seat = self._seat
         # Without its certificate, the age of an epoch is unknown. The policies see age 0.
         born = certified.plan.created_at if certified is not None else seat.now()
-        self._policy_in_force().check_ceremony(
-            action,
-            plan.key_id,
-            epoch,
-            max(0, seat.now() - born),
-            operators,
-            scheduled=plan.ordered_by is OrderedBy.POLICY,
-        )
+        dates = [born]
+        # One operator can date a plan back, and the coordinator can bring an epoch late. So both ages count.
+        latest = min(seat.keystore.activated_at(plan.key_id, epoch), born + PLAN_LIFETIME)
+        if latest > born:
+            dates.append(latest)
+        for date in dates:
+            self._policy_in_force().check_ceremony(
+                action,
+                plan.key_id,
+                epoch,
+                max(0, seat.now() - date),
+                operators,
+                scheduled=plan.ordered_by is OrderedBy.POLICY,
+            )
 
     def _newcomers(self, plan: CeremonyPlan, before: EpochCertificate | None) -> list[RosterCustodian]:
         """The custodians that would hold the key and did not hold ``before``, the newest earlier epoch known here.

@@ -496,6 +496,11 @@ class SeedRecords(Vault):
             (retired_at, key_id, before),
         )
 
+    def activated_at(self, key_id: str, epoch: int) -> int:
+        """The time at which this custodian got the epoch, in unix seconds; 0 if that is not known."""
+        rows = self._rows("SELECT activated_at FROM epochs WHERE key_id = ? AND epoch = ?", key_id, epoch)
+        return number(rows[0][0]) if rows else 0
+
     def followed_at(self, key_id: str, epoch: int) -> int | None:
         """The time at which the next epoch became active at this custodian, in unix seconds; None if there is no next
         one."""

@@ -1,0 +1,63 @@
+"""One operator chooses the date in a rotation's plan, up to eight days back."""
+
+# ruff: noqa: F811
+
+import pytest
+
+from keyquorum import Reason
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.plan import OrderedBy
+from tests.adversarial.operators.test_one_holder import everywhere, finish, scene  # noqa: F401
+from tests.adversarial.operators.test_owners_added_by_hand import by_hand, fresh
+from tests.support import policies
+from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.custodian import build_committee
+from tests.support.scenes.gate import START, Clock
+
+DAY = 86400
+
+
+@pytest.mark.parametrize("days_back", [0, 7])
+def test_a_backdated_plan_does_not_make_an_epoch_old_enough_to_erase(tmp_path, days_back):
+    rule = (
+        '@id("young") forbid (principal, action == Action::"destroy", resource) when { resource.age_seconds < 604800 };'
+    )
+    committee = build_committee(tmp_path, clock=Clock())
+    text = policies.ALLOW_ALL + rule
+    bundle = policies.bundle(
+        [committee.operator.identity], custodians=committee.ids, text=text, version=2, issued_at=START - 60
+    )
+    (committee.directory("ch-1") / "bulletins" / "policy.json").write_bytes(bundle)
+    try:
+        committee.generate(policy=KeyPolicy(retain_seconds=600))
+        Make.rotate(committee, "key-1", created_at=START - days_back * DAY).activate()
+        Make.rotate(committee, "key-1").activate()
+        committee.clock.now += 601
+        refused(Reason.POLICY, Destroy(committee, "key-1", 2, ordered_by=OrderedBy.POLICY).propose_one, "ch-1")
+    finally:
+        committee.close()
+
+
+@pytest.mark.parametrize("days_back", [0, 1])
+def test_a_backdated_rotation_gives_a_former_owner_no_epoch(scene, days_back):
+    old = by_hand(scene)
+    scene.remove("dora")
+    scene.joins(fresh(scene))
+    scene.passes(600)
+    scene.generate("key-3")
+    finish(scene, Make.rotate(scene.committee, "key-3", created_at=int(scene.committee.clock()) - days_back * DAY))
+    scene.joins(old)
+    assert everywhere(scene, old, epoch=2) == {Reason.POLICY}
+
+
+def test_a_backdated_rotation_locks_a_new_owner_out_only_until_the_next_one(scene):
+    """This shows a stated limit."""
+    by_hand(scene)
+    scene.remove("dora")
+    scene.joins(new := fresh(scene))
+    scene.passes(600)
+    scene.generate("key-3")
+    finish(scene, Make.rotate(scene.committee, "key-3", created_at=int(scene.committee.clock()) - DAY))
+    assert everywhere(scene, new, epoch=2) == {Reason.POLICY}
+    finish(scene, Make.rotate(scene.committee, "key-3"))
+    assert everywhere(scene, new, epoch=3) == {"ok"}
