@@ -280,7 +280,7 @@ class _Work:
         around = self._with
 
         async def renew() -> QuorumLease:
-            roster = around.roster if around.newest_roster is None else await around.newest_roster()
+            roster = await self._newest_roster()
             try:
                 again, grant = await self._obtain_key(documents, keys, roster)
             except KeyquorumError as error:
@@ -297,6 +297,10 @@ class _Work:
             self._telemetry.note("lease-renewed" if "renewals" in values else "lease-not-renewed", shown)
 
         self._lose(await keep(lease, renew, said, clock=around.lease_clock))
+
+    async def _newest_roster(self) -> Roster:
+        around = self._with
+        return around.roster if around.newest_roster is None else await around.newest_roster()
 
     async def _obtain_key(
         self, documents: JobDocuments, keys: JobKeys, roster: Roster | None = None
@@ -316,6 +320,7 @@ class _Work:
             parts=parts,
             windows=windows,
             ranks=self._meeting.ranks if self._meeting else (),
+            must_agree=self._meeting is not None and self._meeting.needs_keys,
             attempt_keys=self._meeting.take_keys if self._meeting else lambda keys: None,
             said=around.said,
         )
@@ -408,7 +413,7 @@ class _Work:
                 self._with.said(
                     "the coordinator has no record of the release; asking for the key again", error.as_dict()
                 )
-                await self._obtain_key(documents, keys)
+                await self._obtain_key(documents, keys, await self._newest_roster())
             else:
                 return
         ignored(await link.unary(link.workers.Complete, request))

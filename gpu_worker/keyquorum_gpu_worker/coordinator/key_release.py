@@ -40,6 +40,7 @@ __all__ = ["Challenge", "gather", "make_evidence", "obtain_key", "read_windows",
 
 _RELEASE_SECONDS = 60.0
 _SUSPECT_SECONDS = 1.0  # how long a worker that has the key waits for an answer that may convict a liar
+_RANKS_SECONDS = 10.0  # the same for a rank's first release. The coordinator waits as long for a custodian
 _MAX_STATEMENTS = 256
 _Events = AsyncGenerator[Claimed[pb.AnswerEvent], None]
 _SIGNED_BUT_WRONG = frozenset({Reason.STALE, Reason.UNKNOWN_CUSTODIAN})
@@ -123,6 +124,7 @@ async def obtain_key(
     patience: float = 30.0,
     parts: Parts | None = None,
     ranks: tuple[str, ...] = (),
+    must_agree: bool = False,
     windows: Sequence[bytes] = (),
     attempt_keys: Callable[[Sequence[DerivedKey]], None] = lambda keys: None,
     said: Callable[[str, dict[str, object]], None] = lambda event, values: None,
@@ -131,6 +133,7 @@ async def obtain_key(
 
     ``parts`` collects the parts of the job's data sets from the same answers. ``attempt_keys`` gets the possible keys
     of the attempt that has these ``ranks``. ``windows`` are statements that the coordinator has just sent.
+    ``must_agree``: the ranks have not chosen the attempt's key yet.
 
     The worker tries again for up to ``patience`` seconds. The lease starts when this function is called.
     ``said(event, values)`` writes to the log and never gets a secret. Raises the error of :meth:`Answers.failure`, and
@@ -163,6 +166,7 @@ async def obtain_key(
         patience=patience,
         said=said,
         windows=windows,
+        must_agree=must_agree,
     )
     attempt_keys(answers.attempt_keys)
     return found, QuorumLease(asked_at, answers.lease())
@@ -177,6 +181,7 @@ async def gather(
     sources: Collection,
     *,
     send: Callable[[pb.WorkerReleaseRequest], _Events] | None = None,
+    must_agree: bool = False,
     windows: Sequence[bytes] = (),
     clock: Callable[[], float] = time.time,
     patience: float = 30.0,
@@ -211,7 +216,7 @@ async def gather(
         )
         events = send(request) if send else link.stream(link.workers.Release, request, timeout=_RELEASE_SECONDS)
         try:
-            found = await _ask_once(link, events, answers)
+            found = await _ask_once(link, events, answers, must_agree)
         except KeyquorumError as error:  # the coordinator ends the call with an error if no quorum is left
             raise _with_cause(error, slow, answers) from None
         if found is not None:
@@ -250,7 +255,15 @@ def _with_cause(error: KeyquorumError, slow: KeyquorumError | None, answers: Ans
     return slow if slow is not None and reasons == {Reason.STALE} else error
 
 
-async def _ask_once(link: Link, events: _Events, answers: Answers) -> Combination | None:
+def _grace(answers: Answers, must_agree: bool) -> float:
+    """How many seconds a worker that has a key waits for more answers."""
+    if not must_agree:
+        return _SUSPECT_SECONDS
+    # Without the slowest honest answer, one liar could give each rank another key. The lease already runs.
+    return min(_RANKS_SECONDS, answers.lease().seconds / 3)
+
+
+async def _ask_once(link: Link, events: _Events, answers: Answers, must_agree: bool = False) -> Combination | None:
     found, patience = None, asyncio.timeout(None)
     try:
         async with patience, aclosing(events):
@@ -260,7 +273,7 @@ async def _ask_once(link: Link, events: _Events, answers: Answers) -> Combinatio
                 if found is not None and not answers.suspects_unheard:
                     break
                 if found is not None and patience.when() is None:
-                    patience.reschedule(asyncio.get_running_loop().time() + _SUSPECT_SECONDS)
+                    patience.reschedule(asyncio.get_running_loop().time() + _grace(answers, must_agree))
     except TimeoutError:
         if not patience.expired():
             raise

@@ -84,6 +84,11 @@ class Meeting:
         self._cards = [Card.parse(each.card) for each in said[: self.nodes + 1]]
         self.ranks = Attempt.listed(self._cards, self.nodes, self.rank, own)
 
+    @property
+    def needs_keys(self) -> bool:
+        """Whether the next release is the first one."""
+        return bool(self._closing) and not self._keys
+
     def take_keys(self, keys: Sequence[DerivedKey]) -> None:
         """Take the possible keys of the attempt. Only those of the first release count."""
         if self._closing:

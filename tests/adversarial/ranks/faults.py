@@ -1,0 +1,38 @@
+"""A custodian that tells each rank another lie, and a slow line to one honest custodian."""
+
+import asyncio
+import os
+import sys
+from pathlib import Path
+
+import keyquorum_coordinator.cli
+import keyquorum_custodian.cli
+from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_custodian.release import gate
+
+LIAR, SLOW, DELAY = "ch-1", "is-1", 2.0
+
+
+def run_liar(folder):
+    """Its last contribution is random. Only the slow custodian has that seed too."""
+    real = gate.encode_contributions  # the gate uses it only for the attempt's key
+
+    def encode(values):
+        return real({**values, max(values): os.urandom(32)} if Path(folder, "lie").exists() else values)
+
+    gate.encode_contributions = encode
+    keyquorum_custodian.cli.main()
+
+
+def run_coordinator(folder):
+    """Only the timing changes."""
+    real = Link._answer
+
+    def answer(link, message):
+        if link.id == SLOW and Path(folder, "slow").exists():
+            asyncio.get_running_loop().call_later(DELAY, real, link, message)
+        else:
+            real(link, message)
+
+    Link._answer = answer
+    keyquorum_coordinator.cli.app(sys.argv[1:])
