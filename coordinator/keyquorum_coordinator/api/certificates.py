@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -64,10 +64,11 @@ def load_authority(config: CoordinatorConfig) -> CertificateAuthority:
     )
 
 
-def refuse_earlier(config: CoordinatorConfig, role: str, name: str, since: int) -> None:
-    """From now on, refuse the caller's certificates that are valid from before ``since``. Raises ``STORAGE``."""
+def refuse_earlier(config: CoordinatorConfig, role: str, name: str | Iterable[str], since: int) -> None:
+    """From now on, refuse the certificates of one or more callers that begin before ``since``. Raises ``STORAGE``."""
     path = config.path(REFUSED)
-    replace_file(path, json.dumps({**_read(path), f"{role} {name}": since}, indent=1, sort_keys=True).encode())
+    added = {f"{role} {each}": since for each in ([name] if isinstance(name, str) else name)}
+    replace_file(path, json.dumps(_read(path) | added, indent=1, sort_keys=True).encode())
 
 
 def next_certificate(config: CoordinatorConfig, roster: Roster, now: int) -> bytes:

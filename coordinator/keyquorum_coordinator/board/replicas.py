@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from keyquorum_coordinator.api.certificates import load_authority, refuse_earlier
 from keyquorum_coordinator.config import CoordinatorConfig
@@ -58,16 +58,14 @@ def certify_replica(
     return stored.removeprefix(holder)
 
 
-def withdraw_replicas(config: CoordinatorConfig, names: Iterable[str]) -> list[str]:
-    """Refuses the certificates of these replicas from now on, and frees their names. Returns those that had joined."""
-    memory = JoiningStore(config.directory)
-    joined = [name for name in names if memory.get(_note(name))]
-    for name in joined:
-        refuse_earlier(config, "worker", name, int(time.time()) - EARLY + 1)
-    if joined:
-        time.sleep(1)  # a successor's certificate must be of a later second
-        memory.note(**{_note(name): b"" for name in joined})
-    return joined
+def withdraw_replicas(config: CoordinatorConfig, names: Sequence[str]) -> None:
+    """Refuses the certificates of these replicas from now on, and frees their names."""
+    if not names:
+        return
+    # A new or restored board does not know which of them have joined.
+    refuse_earlier(config, "worker", names, int(time.time()) - EARLY + 1)
+    time.sleep(1)  # a successor's certificate must be of a later second
+    JoiningStore(config.directory).note(**{_note(name): b"" for name in names})
 
 
 def _note(name: str) -> str:

@@ -181,8 +181,10 @@ class Board:
                 self._keep_refusals(found)
                 ended = replicas_in(before).items() - replicas_in(members).items()
                 withdraw_replicas(self.config, [name for name, _ in ended])
-                for digest in set(before.values()) - set(members.values()):
-                    if (left := found.requests.pop(digest, None)) is not None:
+                # A request counts only under its own name. Another entry with its digest must not keep it.
+                for left in found.admitted(members=before):
+                    if members.get(str(left)) != left.digest:
+                        del found.requests[left.digest]
                         self._remove(left)
                         if str(left) in members:
                             time.sleep(1)  # the successor's certificate must be of a later second

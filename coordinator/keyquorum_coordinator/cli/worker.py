@@ -85,10 +85,15 @@ def forget(
     """Let a pool's replica join again after its folder was lost. Its certificate is withdrawn."""
     from keyquorum_coordinator.board.replicas import withdraw_replicas
     from keyquorum_coordinator.config import load_config
+    from keyquorum_core.joining.pools import replicas_in
+    from keyquorum_runtime.joining.memory import JoiningStore
 
     with refusals(as_json):
-        if not withdraw_replicas(load_config(directory), [replica]):
-            raise StateError(Reason.NOT_FOUND, "no replica with this name has joined", actual=replica[:64])
+        config = load_config(directory)
+        members = json.loads(JoiningStore(config.directory).get("members") or "{}")
+        if replica not in replicas_in(members):
+            raise StateError(Reason.NOT_FOUND, "no pool has a replica with this name", actual=replica[:64])
+        withdraw_replicas(config, [replica])
         typer.echo(json.dumps({"forgotten": replica}) if as_json else f"Replica {replica} can join again")
 
 

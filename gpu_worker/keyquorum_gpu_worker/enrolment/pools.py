@@ -166,11 +166,19 @@ def _install(member: Member, name: str, csr: bytes, sections: bytes) -> str:
             next_step="The operators have ended or replaced the pool. Ask them, and use the present secret.",
         ) from None
     register = member.learn(installed_roster(folder))
-    if text := install.lacking(register, pool):
+    text = install.lacking(register, pool)
+    if not text and replicas_in(register.members()).get(name) != pool.digest:
+        text = f"the operators must raise `replicas` of pool {pool.name} in cluster.yaml, to include {name}"
+    # The board's newest list can be void in the ledger. A replica that only starts again takes nothing from it.
+    starts_again = member.memory.get("joined") and not member.memory.get("unreached") and installed_roster(folder)
+    if text and not starts_again:
         return text
-    if replicas_in(register.members()).get(name) != pool.digest:
-        return f"the operators must raise `replicas` of pool {pool.name} in cluster.yaml, to include {name}"
-    path, issued = folder / f"{name}-cert.pem", member.board.certify(name, csr)
+    try:
+        path, issued = folder / f"{name}-cert.pem", member.board.certify(name, csr)
+    except RefusedError as error:
+        if text and error.reason is Reason.APPROVAL:
+            return text
+        raise
     check_pair(TlsIdentity(issued, install.content_of(folder / f"{name}-key.pem")), f"worker {name}, as issued,")
     # The worker may have renewed its certificate since the board issued it.
     if not path.exists() or dates_of(install.content_of(path))[0] < dates_of(issued)[0]:

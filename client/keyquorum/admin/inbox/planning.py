@@ -251,7 +251,8 @@ def _bodies(
         raise StateError(
             Reason.STATE,
             "an inventory cannot be empty, so custodians would still accept the last machine",
-            next_step="Leave out `workers`, and run `keyquorum revoke hardware` for the machine.",
+            next_step="Run `keyquorum revoke hardware` for the machine. Then keep its `region` and `hardware` in "
+            "`workers`, under a new name and without words. A file without `workers` removes no worker or pool.",
         )
     if declared.issuers is not None:
         yield "issuers", {name: _issuer(name, each, folder) for name, each in declared.issuers.items()}

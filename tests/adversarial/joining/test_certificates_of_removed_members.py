@@ -1,0 +1,130 @@
+"""A removal from the list of members ends a certificate, whatever the board remembers."""
+
+import shutil
+import time
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_coordinator.api.certificates import Callers
+from keyquorum_coordinator.board.hosting import _Delivery
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.joining.documents import MEMBERS
+from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_protos.v1.board_pb2 import BoardPass
+from keyquorum_runtime.joining.member import Member
+from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.tls.certificates import new_request
+from tests.adversarial.coordinator.test_void_and_moved_changes import hand_over, successor
+from tests.adversarial.ledger import test_hidden_changes as hidden
+from tests.adversarial.ledger.test_hidden_changes import key_of
+from tests.support.board import Scene
+
+founded, scene = hidden.founded, hidden.scene
+
+
+def agree(scene, **declared):
+    hidden.agree(scene, classifications=["research", "medical"], **declared)
+
+
+def admit_pool(scene):
+    scene.join("worker", "pod", "--pool")
+    agree(scene, workers={"pod": {"words": scene.request("pod").words, "replicas": 2, "region": "eu"}})
+
+
+def replica(scene):
+    issued = Member(scene.root / "pod").board.certify("pod-0", new_request("worker", "pod-0")[1])
+    return Peer("demo", "worker", "pod-0", issued)
+
+
+def mallory(scene):
+    return Peer("demo", "owner", "mallory", Member(scene.root / "mallory").board.certify())
+
+
+def is_admitted(scene, peer):
+    with suppress(RefusedError):
+        Callers(scene.board.config, time.time).admit(peer)
+        return True
+    return False
+
+
+@pytest.mark.parametrize("end", ["apply", "forget"])
+def test_a_replica_that_joined_after_the_backup_loses_its_certificate(scene, tmp_path, end):
+    admit_pool(scene)
+    backup = shutil.copy(scene.board.memory.path, tmp_path)
+    peer = replica(scene)
+    shutil.copy(backup, scene.board.memory.path)
+    if end == "apply":
+        agree(scene, workers={"pod": {"replicas": 0, "region": "eu"}})
+        assert "worker pod-0" not in scene.board.members()
+    else:
+        scene.coordinator("worker", "forget", "pod-0")
+    assert not is_admitted(scene, peer)
+
+
+def test_a_second_name_for_a_request_does_not_keep_its_certificate(scene):
+    peer, last = mallory(scene), scene.board.listed
+    body = {**last.body, "worker spare": last.body["owner mallory"]}
+    made = replace(last.content, version=2, replaces=last.digest, body=body)
+    scene.board.post(sign_bulletin(made, [key_of(scene, "per")]))
+    scene.inbox("quinn").sign(made.digest)
+    agree(scene, owners=["alice"])
+    assert "owner mallory" not in scene.board.members()
+    assert not is_admitted(scene, peer)
+
+
+def test_a_void_list_keeps_no_replica_from_starting_again(scene, monkeypatch):
+    def once(missing):
+        if text := missing():
+            raise StateError(Reason.STATE, f"waits: {text}")
+
+    monkeypatch.setattr("keyquorum_gpu_worker.enrolment.pools.wait_for", once)
+    void = successor(scene, scene.board.listed, 3)
+    admit_pool(scene)
+    scene.enter_signed()
+    scene.join("worker", "pod", "--pool", "--words", scene.request("olga").words)
+    join = "worker", "pod-0", "--pool-secret", scene.root / "pod/secret"
+    assert "has joined" in scene.join(*join)
+    scene.board.post(void.envelope)
+    hand_over(scene, void)
+    assert "worker pod-0" in scene.board.members()
+    assert "has joined" in scene.join(*join)
+
+
+def test_a_new_board_certifies_by_a_replaced_list_only_until_it_gets_the_present_one(scene, tmp_path):
+    """This shows a stated limit."""
+    _Delivery(scene.board)._install_roster()
+    old, ticket = scene.board.register.accepted[MEMBERS], Member(scene.root / "mallory").memory.get("ticket")
+    mallory(scene)
+    agree(scene, owners=["alice"])
+    scene.deliver("ch-1")
+    shutil.copytree(scene.root / "main", tmp_path / "new/main", ignore=shutil.ignore_patterns("joining.db"))
+    time.sleep(1)
+    new = Scene(tmp_path / "new")
+    new.board.post(scene.request("mallory").encode(), ticket, new.link.invitation)
+    new.board.post(old.envelope, ticket, new.link.invitation)
+    peer = Peer("demo", "owner", "mallory", new.board.certify(BoardPass(ticket=ticket)))
+    assert is_admitted(new, peer)
+    new.board.post(scene.board.listed.envelope)
+    assert not is_admitted(new, peer)
+
+
+def test_a_list_of_a_cluster_with_the_same_name_changes_nothing(scene):
+    peer, last = mallory(scene), scene.board.listed
+    for cluster_id, replaces in (("ab" * 32, last.digest), ("", "")):
+        body = {"owner bob": scene.request("bob").digest}
+        made = replace(last.content, version=9, cluster_id=cluster_id, replaces=replaces, body=body)
+        with pytest.raises(StateError):
+            scene.board.post(sign_bulletin(made, [key_of(scene, "per"), key_of(scene, "quinn")]))
+    assert is_admitted(scene, peer)
+
+
+def test_the_advice_for_the_last_worker_ends_a_pool(scene):
+    admit_pool(scene)
+    peer = replica(scene)
+    with pytest.raises(StateError, match="cannot be empty") as refused:
+        agree(scene, workers={})
+    assert "under a new name" in refused.value.next_step
+    agree(scene, workers={"retired": {"region": "eu", "hardware": {"sev-snp": ["ab" * 64]}}})
+    assert not is_admitted(scene, peer)
