@@ -50,6 +50,7 @@ __all__ = ["Witnesses"]
 
 _REMEMBERED = 256
 _SLOW_SECONDS = 0.2  # after this time, a proof no longer waits for more than a quorum
+_IN_STEP_SECONDS = 10  # twice this is less than the least `max_cosignature_age`
 _RETRY_SECONDS = 0.5
 _LATE_SECONDS = 2.0
 _START_SECONDS = 5.0
@@ -501,7 +502,7 @@ class Witnesses:
                 if name not in looked_at:
                     looked_at.add(name)
                     lines.update(self._verified(target, {name: asked.lines[name]}))
-                if decides(lines) and is_qualified(lines):
+                if decides(in_step := _in_step(lines)) and is_qualified(in_step):
                     return True
             return False
 
@@ -615,7 +616,7 @@ class Witnesses:
                 return whole.result()
             if self._awaited_proofs and not asked.done.is_set():
                 lines = self._verified(target, asked.lines)
-                if self._fanout.quorum.is_qualified(lines):
+                if self._fanout.quorum.is_qualified(_in_step(lines)):
                     self._cosigned_last = set(lines)
                     await self._publish(target, lines)
                     return True
@@ -638,10 +639,7 @@ class Witnesses:
 
     async def _publish(self, target: SignedCheckpoint, lines: Mapping[str, Sequence[NoteSignature]]) -> None:
         """Store a quorum's verified cosignatures, and wake the callers that wait for a proof."""
-        now = int(self._clock())
-        times = {name: max(int.from_bytes(line.signature[:8], "big") for line in lines[name]) for name in lines}
-        # A liar could date its cosignature so late that it counts here, but not where the clock is a second behind.
-        chosen = self._chosen(lines, lambda name: max(0, times[name] - now))
+        chosen = self._chosen(lines, _out_of_step(lines).__getitem__)
         if len(chosen) > MAX_COSIGNERS:
             chosen = self._chosen(lines)
         await self._sequencer.add_cosignatures(target, [line for name in chosen for line in lines[name]])
@@ -715,11 +713,11 @@ class Witnesses:
             self._cosignatures.take(custodian, seen.current[custodian], target, out[custodian])
         return out
 
-    def _chosen(self, cosigned: Iterable[str], ahead: Callable[[str], int] = lambda name: 0) -> list[str]:
+    def _chosen(self, cosigned: Iterable[str], off: Callable[[str], int] = lambda name: 0) -> list[str]:
         """A quorum that fits into one note. The choice stays the same from round to round if possible.
 
-        Those whose time is most seconds ``ahead`` are left out first."""
-        chosen = sorted(cosigned, key=lambda name: (ahead(name), name))
+        Those whose time is most seconds ``off`` are left out first."""
+        chosen = sorted(cosigned, key=lambda name: (off(name), name))
         for name in reversed(list(chosen)):
             if len(chosen) <= MAX_COSIGNERS:
                 break
@@ -739,6 +737,20 @@ class Witnesses:
             leaf = _alarm_leaf(custodian, error, int(self._clock()))
             if leaf:
                 await self._sequencer.append(leaf, b"alarm:" + hashlib.sha256(leaf).digest())
+
+
+def _out_of_step(lines: Mapping[str, Sequence[NoteSignature]]) -> dict[str, int]:
+    """By how many seconds each cosignature is too far from the median time.
+
+    A liar could choose a time that counts here, but is too late or too early for the other custodians."""
+    times = {name: [int.from_bytes(line.signature[:8], "big") for line in lines[name]] for name in lines}
+    middle = sorted(map(min, times.values()))[len(times) // 2] if times else 0
+    return {name: max(0, *(abs(each - middle) - _IN_STEP_SECONDS for each in times[name])) for name in times}
+
+
+def _in_step(lines: Mapping[str, Sequence[NoteSignature]]) -> list[str]:
+    """The custodians whose times agree. If they are a quorum, one of these times is an honest one."""
+    return [name for name, seconds in _out_of_step(lines).items() if not seconds]
 
 
 @contextlib.contextmanager
