@@ -25,6 +25,7 @@ from keyquorum_core.joining.pools import replicas_in
 from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_protos.v1.board_pb2 import BoardPass
+from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.board import BOARD_NAME, MAX_BOARD, by_digest
 from keyquorum_runtime.joining.install import content_of
@@ -42,6 +43,7 @@ _LINK_SHARES: Final = 4
 _MEMBER_SHARES: Final = 16
 _MAX_REPLACED: Final = 64
 _MAX_PER_SIGNER: Final = 256
+_LAST_LIST: Final = "members-version"
 _LISTED: Final = "list of members"
 _SENDERS: Final = "senders of requests"
 _NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. You keep your words."
@@ -181,6 +183,7 @@ class Board:
                 self._keep_refusals(found)
                 ended = replicas_in(before).items() - replicas_in(members).items()
                 withdraw_replicas(self.config, [name for name, _ in ended])
+                self._withdraw_unknown(found, before, members)
                 # A request counts only under its own name. Another entry with its digest must not keep it.
                 for left in found.admitted(members=before):
                     if members.get(str(left)) != left.digest:
@@ -309,9 +312,28 @@ class Board:
             in_line = last.digest in (newest.digest, newest.replaces)
             if not in_line and newest.digest != decided:
                 return last
+        # Anyone with a link could show a new board the replaced lists, with their admissions and removals.
+        if last is None and newest.version < self._last_version(newest.cluster_id):
+            return None
         if newest.envelope != noted:
+            replace_file(self.config.path(_LAST_LIST), f"{newest.cluster_id} {newest.version}\n".encode())
             self.memory.note(**{_LISTED: newest.envelope})
         return newest
+
+    def _last_version(self, cluster_id: str) -> int:
+        """The version of this cluster's last list of members that was used here, or 0. It outlasts joining.db."""
+        cluster, _, version = content_of(self.config.path(_LAST_LIST)).rstrip().partition(b" ")
+        # Lists from before the upgrade name no cluster.
+        return int(version) if cluster and cluster_id.encode() in (cluster, b"") and version.isdigit() else 0
+
+    def _withdraw_unknown(self, found: Register, before: dict[str, str], members: dict[str, str]) -> None:
+        """Withdraws the certificates of removed members whose requests a new or restored board lacks."""
+        left = [name for name, digest in before.items() - members.items() if digest not in found.requests]
+        for role in ("owner", "operator", "worker"):
+            if names := [each.partition(" ")[2] for each in left if each.startswith(f"{role} ")]:
+                refuse_earlier(self.config, role, names, int(time.time()) - EARLY + 1)
+        if left:
+            time.sleep(1)  # a successor's certificate must be of a later second
 
     def _remove(self, member: JoinRequest) -> None:
         if "csr" in member.parts:

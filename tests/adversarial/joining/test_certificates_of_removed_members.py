@@ -92,22 +92,19 @@ def test_a_void_list_keeps_no_replica_from_starting_again(scene, monkeypatch):
     assert "has joined" in scene.join(*join)
 
 
-def test_a_new_board_certifies_by_a_replaced_list_only_until_it_gets_the_present_one(scene, tmp_path):
-    """This shows a stated limit."""
-    _Delivery(scene.board)._install_roster()
+def test_a_new_board_certifies_no_one_by_a_replaced_list(scene, tmp_path):
     old, ticket = scene.board.register.accepted[MEMBERS], Member(scene.root / "mallory").memory.get("ticket")
     mallory(scene)
     agree(scene, owners=["alice"])
     scene.deliver("ch-1")
-    shutil.copytree(scene.root / "main", tmp_path / "new/main", ignore=shutil.ignore_patterns("joining.db"))
-    time.sleep(1)
-    new = Scene(tmp_path / "new")
+    new = new_board(scene, tmp_path)
     new.board.post(scene.request("mallory").encode(), ticket, new.link.invitation)
     new.board.post(old.envelope, ticket, new.link.invitation)
-    peer = Peer("demo", "owner", "mallory", new.board.certify(BoardPass(ticket=ticket)))
-    assert is_admitted(new, peer)
+    new.board.learn(decided=old.digest)
+    with pytest.raises(RefusedError, match="have not admitted"):
+        new.board.certify(BoardPass(ticket=ticket))
     new.board.post(scene.board.listed.envelope)
-    assert not is_admitted(new, peer)
+    assert new.board.members() == scene.board.members()
 
 
 def test_a_list_of_a_cluster_with_the_same_name_changes_nothing(scene):
@@ -128,3 +125,47 @@ def test_the_advice_for_the_last_worker_ends_a_pool(scene):
     assert "under a new name" in refused.value.next_step
     agree(scene, workers={"retired": {"region": "eu", "hardware": {"sev-snp": ["ab" * 64]}}})
     assert not is_admitted(scene, peer)
+
+
+def new_board(scene, folder):
+    _Delivery(scene.board)._install_roster()
+    shutil.copytree(scene.root / "main", folder / "new/main", ignore=shutil.ignore_patterns("joining.db"))
+    return Scene(folder / "new")
+
+
+def test_a_removal_withdraws_a_certificate_although_the_board_lacks_the_request(scene, tmp_path):
+    peer, new = mallory(scene), new_board(scene, tmp_path)
+    new.board.post(scene.board.listed.envelope)
+    agree(scene, owners=["alice"])
+    new.board.post(scene.board.listed.envelope)
+    assert "owner mallory" not in new.board.members()
+    assert not is_admitted(new, peer)
+
+
+def test_a_restored_coordinator_that_skips_a_list_needs_the_newest_refusals(scene, tmp_path):
+    """This shows a stated limit."""
+    backup = shutil.copytree(scene.root / "main", tmp_path / "restored/main")
+    admit_pool(scene)
+    peer = replica(scene)
+    agree(scene, workers={"pod": {"replicas": 0, "region": "eu"}})
+    assert not is_admitted(scene, peer)
+    restored, present = Scene(backup.parent), scene.board.listed
+    restored.board.learn(present.envelope, decided=present.digest)
+    assert restored.board.members() == scene.board.members()
+    assert is_admitted(restored, peer)
+    shutil.copy(scene.root / "main/callers-refused.json", backup)
+    assert not is_admitted(restored, peer)
+
+
+def test_old_lists_on_a_new_board_withdraw_no_present_replica(scene, tmp_path):
+    admit_pool(scene)
+    lists = [scene.board.listed]
+    for count in (0, 2):
+        agree(scene, workers={"pod": {"replicas": count, "region": "eu"}})
+        lists.append(scene.board.listed)
+    peer, new = replica(scene), new_board(scene, tmp_path)
+    assert is_admitted(new, peer)
+    for each in lists:
+        new.board.post(each.envelope)
+    assert "worker pod-0" in new.board.members()
+    assert is_admitted(new, peer)
