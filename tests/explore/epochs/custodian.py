@@ -237,7 +237,7 @@ class Custodians:
             epoch = self._epoch_of(row)
             if row.state != DESTROYED and not (disk.withholds and epoch.older):
                 epochs.add(HeldEpoch(Facts.of(epoch.certificate, self._seeds), {}, row.retired_at), NOW)
-        restore_state = SimpleNamespace(restored=False, mark=None, require_proved=_passes)
+        restore_state = SimpleNamespace(restored=False, mark=None, withheld={}, require_proved=_passes)
         identity, clock = cluster.identities[self._me], lambda: NOW
         parts = store, epochs, self._certificates, clock, None, restore_state, changes, _passes, _passes, _passes
         return SimpleNamespace(
