@@ -21,6 +21,7 @@ from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.options import MAX_NODES
 
 __all__ = [
+    "AGREEMENT_CHECK",
     "MAX_SEALED_NOTE",
     "RANK_KINDS",
     "Attempt",
@@ -35,6 +36,8 @@ __all__ = [
 ]
 
 MAX_SEALED_NOTE: Final = 4096
+AGREEMENT_CHECK: Final = "agreement"
+"""The ``check`` in the error of a rank that has no key in common with the others."""
 
 
 def kind_of(kind: str, rank: int) -> str:

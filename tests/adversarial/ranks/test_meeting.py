@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.jobs.outcomes.logs import NEXT_ATTEMPT, RanksLogReader
+from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
 from keyquorum_core.datasets.review import HeldEnd
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import Reason, RefusedError
@@ -142,6 +143,13 @@ async def test_ranks_agree_although_a_custodian_gave_one_of_them_another_key():
     deceived = Rank(board, "1", lambda ranks: [replace(key_of(ranks, "lie"), key_check=bytes(16)), key_of(ranks)])
     first, second = await verdicts(Rank(board, "0"), deceived)
     assert (first, len(first)) == (second, 32)
+
+
+async def test_no_worker_is_blamed_when_a_custodian_keeps_the_ranks_from_agreeing():
+    board = Board()
+    ranks = Rank(board, "0"), Rank(board, "1", lambda ranks: [key_of(ranks, "lie")])
+    assert await verdicts(*ranks) == [Reason.BINDING] * 2
+    assert {cause_of(each.lease.why, {}, None, valid=True, reachable=True)[0] for each in ranks} == {Cause.CLUSTER}
 
 
 async def test_two_machines_with_one_rank_do_not_both_join():

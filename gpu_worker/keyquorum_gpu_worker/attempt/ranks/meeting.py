@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from keyquorum_core.derivation import MOST_KEYS, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.ranks import Attempt, Card, Note
+from keyquorum_core.job.ranks import AGREEMENT_CHECK, Attempt, Card, Note
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.keys import JobKeys
@@ -202,6 +202,7 @@ class Meeting:
             Reason.BINDING,
             "the ranks do not confirm the same cards, headers and grants under the attempt's key",
             next_step="The job is started again. If this repeats, tell the coordinator's operator.",
+            details={"check": AGREEMENT_CHECK},
         )
 
     async def _exchange(self, lease: JobLease) -> None:
