@@ -257,7 +257,7 @@ class Changes:
 
     def _question(self, topics: Iterable[Topic], changes: Iterable[str]) -> Question:
         tags = sorted({each.tag for each in topics})
-        return Question(secrets.token_hex(16), tuple(tags), tuple(sorted(set(changes))), self._history())
+        return Question(secrets.token_hex(16), tuple(tags), tuple(sorted(set(changes))), self.history())
 
     async def _reading(self, question: Question, claimed: Claimed[pb.StateResponse]) -> Reading:
         if version := self._profile.gap_after():  # keys that were made under the skipped rosters need them
@@ -300,7 +300,7 @@ class Changes:
         if chain:
             self._profile.advance(chain[::-1])
 
-    def _history(self) -> str:
+    def history(self) -> str:
         """The last decided history that this profile saw. Custodians that lack it do not count."""
         try:
             found = self._file.read_text("ascii")

@@ -202,8 +202,10 @@ async def cluster_status(
     request = pb.ClusterStatusRequest(keys_digest=last.digest)
     message = shown(await connection.unary(connection.cluster.Status, request, patient=patient))
     stated = outlooks = None
+    asked_under = profile.roster
     if profile.roster.cluster_id:
         reading, outlooks = await ask(Changes(connection, profile), profile, last.lists, patient=patient)
+        asked_under = profile.roster
         stated = await asyncio.to_thread(Stated, profile.quorum, reading.statements, reading.attachments, last.lists)
     certificates.follow(profile.roster.digest)
     last = certificates.last = await last.updated(message, connection, profile, certificates, stated, patient=patient)
@@ -244,6 +246,11 @@ async def cluster_status(
     workers = workers_health(message)
     pinned = _is_same_roster(message.roster, profile.roster_envelope)
     judged = Judged() if outlooks is None else await asyncio.to_thread(judge, outlooks, custodians, keys, message)
+    # A later question has found a new roster. What replaced keys have signed must not be shown as its state.
+    if profile.roster is not asked_under:
+        return await cluster_status(
+            connection, profile, now=now, certificates=certificates, max_skew=max_skew, patient=patient
+        )
     callers = [of_expiry(own_expiry(each.tls), "caller") for each in (profile.owner, profile.operator) if each]
     reported = [*message.ends[:256], *message.delegation_ends[:MAX_DELEGATION_ENDS]]
     more = [*judged.ends, *map(CalendarEntry.read, reported), *callers]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 
 from keyquorum.admin.status.health import CustodianHealth, custodian_health
@@ -25,6 +26,7 @@ class Stated(HeldEpochs):
         if entry.id not in self._described:
             claimed = custodian_health(entry, said, now)
             return replace(claimed, ends=(), why=claimed.why or f"no signed statement: {self._problems[entry.id]}")
+        now = int(time.time())  # with a time of 0, the coordinator could make it look as if there were no report
         signed = pb.CustodianStatus(described=self._described[entry.id], described_at=now)
         if said is not None:
             signed.health.CopyFrom(said.health)

@@ -212,7 +212,7 @@ def _key(key: KeyHealth, now: int, star: str) -> Sequence[Text]:
         return (
             Text(_inline(key.key_id)),
             Text(str(key.epoch)),
-            Text(_inline(key.state)),
+            Text(_inline(key.state) + star),
             Text("invalid certificate", style="bold red"),
         )
     if not survival.quorum:

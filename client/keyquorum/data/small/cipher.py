@@ -235,8 +235,8 @@ class AsyncCipher:
         given = list(items)
         outcomes = await self.decrypt_many(given)
         opened = {at: (each, _pair(given[at], "")[1]) for at, each in enumerate(outcomes) if isinstance(each, bytes)}
-        # The caller may next give up the old epoch. So a kept key must not hide a rotation.
-        if opened and self._reuse:
+        # The caller may next give up the old epoch. So a kept key or a known epoch must not hide a rotation.
+        if opened:
             try:
                 await (await self._source()).newest_epoch()
             except KeyquorumError as error:
@@ -297,8 +297,8 @@ class AsyncCipher:
         return key.encrypt(os.urandom(NONCE_BYTES), plaintext, associated_data)
 
     def _for_writing(self) -> SlotKey | None:
-        """The kept key, until its time ends or a look-up finds a rotation or a roster."""
-        kept = self._writing if self._is_present() else None
+        """The kept key, until its time ends or a look-up finds a rotation, an erasure or a roster."""
+        kept = self._writing if self._is_present() and not self._seen.refused else None
         return None if kept is None or _now() >= kept[1] or kept[0].epoch < self._seen.epoch else kept[0]
 
     def _decrypt_at_once(self, ciphertext: bytes, associated_data: bytes) -> bytes | None:

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from keyquorum.admin.status import cluster
 from keyquorum.cluster.connection import Connection
 from keyquorum.data.small.epochs import REGISTER
 from keyquorum_coordinator.ceremonies.maintenance import Tending
@@ -143,3 +144,21 @@ async def test_a_cipher_forgets_a_false_registration_with_its_roster(scene, monk
         assert client.profile.roster.digest == scene.committee.roster.digest
         await (cipher.prepare() if prepares else cipher.encrypt(b"new"))
         assert registered()
+
+
+async def test_a_status_has_one_roster_and_the_clients_own_time(scene, monkeypatch):
+    real = cluster.unconfirmed_older
+
+    async def after_a_new_roster(changes, *arguments):
+        monkeypatch.setattr(cluster, "unconfirmed_older", real)
+        await next_roster(scene)
+        await changes.ask([], [])
+        return await real(changes, *arguments)
+
+    monkeypatch.setattr(cluster, "unconfirmed_older", after_a_new_roster)
+    on_wire(monkeypatch, lambda _, answer: isinstance(answer, pb.ClusterStatusResponse) and answer.ClearField("now"))
+    async with connect(scene) as client:
+        before = client.profile.roster.version
+        status = await client.status()
+    assert {status.roster.version, *(each.roster_version for each in status.custodians)} == {before + 1}
+    assert all(each.verified and each.described_at >= status.now for each in status.custodians)
