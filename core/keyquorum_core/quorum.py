@@ -201,6 +201,13 @@ class Quorum:
         order = sorted(values, key=lambda name: -values[name])
         return next((values[name] for count, name in enumerate(order, 1) if self.is_qualified(order[:count])), 0)
 
+    def fewest_among(self, ids: Sequence[str]) -> tuple[str, ...]:
+        """A smallest quorum among these custodians; empty if they are none. Raises as :meth:`resilience`."""
+        if not self.is_qualified(ids):
+            return ()
+        classes = _classes(self._node, [custodian.jurisdiction for custodian in self.committee])
+        return _fewest(self._node, [[(self.ids[i], 1 << i) for i in group if self.ids[i] in ids] for group in classes])
+
     def is_qualified_mask(self, mask: int) -> bool:
         """Like :meth:`is_qualified`, for a set given as a :meth:`mask`."""
         holds = self._judged.get(mask)

@@ -179,6 +179,9 @@ class Board:
             found = self.memory.learn(items, installed=installed, strangers=True)
             self.listed = self._list_in_force(found.accepted.get(MEMBERS), decided)
             before, members = self.members(), read_members(self.listed.body) if self.listed else {}
+            # A board of release 0.2 has members, but has noted no list. Waiting for a newer one removes no one.
+            if self.listed is None and MEMBERS in found.accepted:
+                members = before
             if before != members:
                 self._keep_refusals(found)
                 ended = replicas_in(before).items() - replicas_in(members).items()
@@ -312,9 +315,10 @@ class Board:
             in_line = last.digest in (newest.digest, newest.replaces)
             if not in_line and newest.digest != decided:
                 return last
-        # Anyone with a link could show a new board the replaced lists, with their admissions and removals.
-        if last is None and newest.version < self._last_version(newest.cluster_id):
-            return None
+        # Anyone with a link could show a new or restored board the replaced lists, with their removals.
+        used = self._last_version(newest.cluster_id)
+        if newest.version < used and (last is None or last.version < used):
+            return last
         if newest.envelope != noted:
             replace_file(self.config.path(_LAST_LIST), f"{newest.cluster_id} {newest.version}\n".encode())
             self.memory.note(**{_LISTED: newest.envelope})

@@ -479,11 +479,22 @@ class Witnesses:
         if not cosigners:
             return {}
         # All custodians together decide without the witnesses, which limit how often they may be asked.
-        if self.ask_independent is not None and cosigners != self._fanout.links.keys():
+        if self.ask_independent is not None and not self._cosigned_by_all(target):
             await self.ask_independent()
         for place in self._places.values():
             place.heard.clear()  # every cosignature counts now, however recent the one before it is
         return await self.show(question)
+
+    def _cosigned_by_all(self, target: SignedCheckpoint) -> bool:
+        """Whether the cosignatures that are passed on show custodians that all of them have cosigned ``target``."""
+        lines = {}
+        for name in self._fanout.links:
+            newest = self._cosignatures.newest.get(name)
+            # A liar could date an earlier cosignature ahead, so that this one stays its newest.
+            if newest is None or newest.signed.checkpoint.size < target.checkpoint.size:
+                return False
+            lines[name] = newest.lines
+        return len(_in_step(lines, self._fanout.quorum)) == len(lines)
 
     async def decide_soon(self) -> bool:
         """As :meth:`decide`, but only the fastest custodians that can decide are waited for. The others get the same
@@ -502,7 +513,7 @@ class Witnesses:
                 if name not in looked_at:
                     looked_at.add(name)
                     lines.update(self._verified(target, {name: asked.lines[name]}))
-                if decides(in_step := _in_step(lines)) and is_qualified(in_step):
+                if decides(in_step := _in_step(lines, self._fanout.quorum)) and is_qualified(in_step):
                     return True
             return False
 
@@ -616,7 +627,7 @@ class Witnesses:
                 return whole.result()
             if self._awaited_proofs and not asked.done.is_set():
                 lines = self._verified(target, asked.lines)
-                if self._fanout.quorum.is_qualified(_in_step(lines)):
+                if self._fanout.quorum.is_qualified(_in_step(lines, self._fanout.quorum)):
                     self._cosigned_last = set(lines)
                     await self._publish(target, lines)
                     return True
@@ -639,9 +650,7 @@ class Witnesses:
 
     async def _publish(self, target: SignedCheckpoint, lines: Mapping[str, Sequence[NoteSignature]]) -> None:
         """Store a quorum's verified cosignatures, and wake the callers that wait for a proof."""
-        chosen = self._chosen(lines, _out_of_step(lines).__getitem__)
-        if len(chosen) > MAX_COSIGNERS:
-            chosen = self._chosen(lines)
+        chosen = self._chosen(lines, _out_of_step(lines, self._fanout.quorum).__getitem__)
         await self._sequencer.add_cosignatures(target, [line for name in chosen for line in lines[name]])
         waiting, self._cosigned = self._cosigned, asyncio.Event()
         waiting.set()
@@ -717,13 +726,20 @@ class Witnesses:
         """A quorum that fits into one note. The choice stays the same from round to round if possible.
 
         Those whose time is most seconds ``off`` are left out first."""
-        chosen = sorted(cosigned, key=lambda name: (off(name), name))
-        for name in reversed(list(chosen)):
+        chosen = ranked = sorted(cosigned, key=lambda name: (off(name), name))
+        for name in reversed(ranked):
             if len(chosen) <= MAX_COSIGNERS:
                 break
             rest = [each for each in chosen if each != name]
             if self._fanout.quorum.is_qualified(rest):
                 chosen = rest
+        if len(chosen) <= MAX_COSIGNERS:
+            return chosen
+        # Under a rule with alternatives, those that were left out can belong to the only quorum that fits.
+        for most in sorted(set(map(off, ranked))):
+            fewest = self._fanout.quorum.fewest_among([name for name in ranked if off(name) <= most])
+            if 0 < len(fewest) <= MAX_COSIGNERS:
+                return list(fewest)
         return chosen
 
     async def _look_at(self, refusals: dict[str, KeyquorumError]) -> None:
@@ -739,18 +755,19 @@ class Witnesses:
                 await self._sequencer.append(leaf, b"alarm:" + hashlib.sha256(leaf).digest())
 
 
-def _out_of_step(lines: Mapping[str, Sequence[NoteSignature]]) -> dict[str, int]:
-    """By how many seconds each cosignature is too far from the median time.
+def _out_of_step(lines: Mapping[str, Sequence[NoteSignature]], quorum: Quorum) -> dict[str, int]:
+    """By how many seconds each cosignature is too far from the quorum time.
 
     A liar could choose a time that counts here, but is too late or too early for the other custodians."""
     times = {name: [int.from_bytes(line.signature[:8], "big") for line in lines[name]] for name in lines}
-    middle = sorted(map(min, times.values()))[len(times) // 2] if times else 0
+    # Liars could choose a median: they can be a majority without being a quorum.
+    middle = quorum.reached({name: min(times[name]) for name in times})
     return {name: max(0, *(abs(each - middle) - _IN_STEP_SECONDS for each in times[name])) for name in times}
 
 
-def _in_step(lines: Mapping[str, Sequence[NoteSignature]]) -> list[str]:
+def _in_step(lines: Mapping[str, Sequence[NoteSignature]], quorum: Quorum) -> list[str]:
     """The custodians whose times agree. If they are a quorum, one of these times is an honest one."""
-    return [name for name, seconds in _out_of_step(lines).items() if not seconds]
+    return [name for name, seconds in _out_of_step(lines, quorum).items() if not seconds]
 
 
 @contextlib.contextmanager
