@@ -61,6 +61,8 @@ class Decisions:
     """
     irreplaceable: tuple[str, ...]
     """Custodians that are the only holder of some seed. If one of them is lost, its seeds cannot be repaired."""
+    too_many: tuple[str, ...] = ()
+    """A quorum whose cosignatures do not fit into a checkpoint."""
 
     @property
     def limits(self) -> tuple[str, ...]:
@@ -76,6 +78,11 @@ class Decisions:
             out.append(
                 f"The loss of one custodian ends every key: no other custodian has a copy of the seeds of {only}."
             )
+        if self.too_many:
+            out.append(
+                f"{_and(self.too_many)} are a quorum, but cannot release keys without the others:"
+                " a checkpoint has no room for so many cosignatures."
+            )
         return tuple(out)
 
     def as_dict(self) -> Mapping[str, object]:
@@ -89,8 +96,10 @@ class Decisions:
         }
 
 
-def decisions(quorum: Quorum) -> Decisions:
-    """Compute what a quorum rule means for decisions. The result is exact for every rule."""
+def decisions(quorum: Quorum, *, cosigners: int | None = None) -> Decisions:
+    """Compute what a quorum rule means for decisions. The result is exact for every rule.
+
+    With ``cosigners``, the room in a checkpoint, it also looks for a quorum that is too large."""
     everyone = quorum.mask(quorum.ids)
     holders = quorum.holder_counts(everyone)
     others = (set(quorum.ids) - set(members) for members in quorum.maximal_unqualified_sets)
@@ -104,6 +113,7 @@ def decisions(quorum: Quorum) -> Decisions:
         needed=tuple(name for name in quorum.ids if not is_deciding(quorum, set(quorum.ids) - {name})),
         unconfirmable=next(weak, ()),
         irreplaceable=tuple(sorted({quorum.holders(index)[0] for index, count in enumerate(holders) if count == 1})),
+        too_many=() if cosigners is None else quorum.needing_more_than(cosigners),
     )
 
 

@@ -208,6 +208,15 @@ class Quorum:
         classes = _classes(self._node, [custodian.jurisdiction for custodian in self.committee])
         return _fewest(self._node, [[(self.ids[i], 1 << i) for i in group if self.ids[i] in ids] for group in classes])
 
+    def needing_more_than(self, count: int) -> tuple[str, ...]:
+        """A quorum of more than ``count`` custodians that needs each of them. Empty if a limited search finds no such
+        quorum."""
+        if max(map(len, self._sets)) < count:
+            return ()
+        classes = _classes(self._node, [custodian.jurisdiction for custodian in self.committee])
+        found = next((each for each in _minimal(self._node, classes) if each.bit_count() > count), 0)
+        return tuple(name for name in self.ids if self._bit[name] & found)
+
     def is_qualified_mask(self, mask: int) -> bool:
         """Like :meth:`is_qualified`, for a set given as a :meth:`mask`."""
         holds = self._judged.get(mask)
@@ -404,6 +413,26 @@ def _fewest(node: Node, classes: Sequence[Sequence[tuple[str, int]]]) -> tuple[s
 
     descend(0, 0, ())
     return tuple(sorted(best))
+
+
+def _minimal(node: Node, classes: Sequence[Sequence[int]]) -> Iterator[int]:
+    """The mask of one minimal quorum of each kind, until the limit of work is reached."""
+    later = [sum(1 << i for group in classes[c:] for i in group) for c in range(len(classes) + 1)]
+    work = _Work(node)
+
+    def descend(c: int, bits: tuple[int, ...]) -> Iterator[int]:
+        chosen = sum(bits)
+        reach = chosen if node.holds(chosen) else chosen | later[c]
+        needed = (work.spend() and node.can_tip(chosen ^ bit, reach ^ bit, bit) for bit in bits)
+        if not (work.spend() and node.holds(reach) and all(needed)):
+            return
+        if reach == chosen:
+            yield chosen
+            return
+        for v in range(len(classes[c]), -1, -1):
+            yield from descend(c + 1, (*bits, *(1 << i for i in classes[c][:v])))
+
+    return descend(0, ())
 
 
 def _resilience(quorum: Quorum, node: Node) -> Resilience:

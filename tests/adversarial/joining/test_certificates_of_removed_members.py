@@ -169,3 +169,33 @@ def test_old_lists_on_a_new_board_withdraw_no_present_replica(scene, tmp_path):
         new.board.post(each.envelope)
     assert "worker pod-0" in new.board.members()
     assert is_admitted(new, peer)
+
+
+def test_a_board_from_before_the_upgrade_withdraws_no_present_member(scene, tmp_path):
+    peer = mallory(scene)
+    backup = shutil.copytree(scene.root / "main", tmp_path / "restored/main")
+    Scene(backup.parent).board.memory.note(**{"list of members": b""})  # release 0.2 has no such note
+    admit_pool(scene)
+    shutil.copy(scene.root / "main/members-version", backup)
+    restored = Scene(backup.parent)
+    restored.board.post(scene.board.listed.envelope)
+    assert "owner mallory" in restored.board.members()
+    assert is_admitted(restored, peer)
+
+
+def test_old_lists_on_a_restored_board_withdraw_no_present_replica(scene, tmp_path):
+    admit_pool(scene)
+    backup, lists = shutil.copytree(scene.root / "main", tmp_path / "restored/main"), []
+    for count in (0, 2):
+        agree(scene, workers={"pod": {"replicas": count, "region": "eu"}})
+        lists.append(scene.board.listed)
+    peer = replica(scene)
+    for name in ("members-version", "callers-refused.json"):
+        shutil.copy(scene.root / "main" / name, backup)
+    restored = Scene(backup.parent)
+    assert is_admitted(restored, peer)
+    for each in lists:
+        restored.board.post(each.envelope)
+        restored.board.learn(decided=each.digest)
+    assert restored.board.listed.digest == lists[-1].digest
+    assert is_admitted(restored, peer)

@@ -69,6 +69,15 @@ def test_quorum_explain_names_the_promises_that_a_rule_cannot_give(
     assert "WARNING: If c0 and c1 lie or stay silent together" in capsys.readouterr().err
 
 
+def test_quorum_explain_warns_of_a_quorum_that_fits_into_no_checkpoint(tmp_path, capsys):
+    members = [{"id": f"c{i}", "jurisdiction": "CH"} for i in range(9)]
+    for needed in (7, 8):
+        rule = {"any_of": [{"at_least": needed}, {"at_least": 2, "of": ["c7", "c8"]}]}
+        (tmp_path / "quorum.json").write_text(json.dumps({"custodians": members, "quorum": rule}))
+        assert run(["quorum", "explain", str(tmp_path / "quorum.json")]) == 0
+        assert ("c6 and c7 are a quorum, but cannot release" in capsys.readouterr().err) is (needed == 8)
+
+
 def test_quorum_explain_reads_json_from_standard_input(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -65,3 +65,15 @@ def test_sizes_for_thresholds(threshold, count, size, others, limits):
     rest = quorum.ids[1:]
     enough = [n for n in range(len(rest) + 1) if all(meets_deciding_sets(quorum, s) for s in combinations(rest, n))]
     assert (min(enough) if enough else count) == others
+
+
+@given(quorum=quorums(), data=st.data())
+def test_the_largest_and_smallest_quorums_are_those_that_trying_every_set_finds(quorum, data):
+    qualified = [each for each in map(set, subsets(quorum.ids)) if quorum.is_qualified(each)]
+    minimal = [each for each in qualified if not any(other < each for other in qualified)]
+    for count in range(len(quorum.ids)):
+        assert set(quorum.needing_more_than(count)) in ([each for each in minimal if len(each) > count] or [set()])
+    among = data.draw(st.sampled_from(qualified))
+    possible, found = [each for each in minimal if each <= among], set(quorum.fewest_among(sorted(among)))
+    assert found in possible
+    assert len(found) == min(map(len, possible))

@@ -4,27 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from types import SimpleNamespace
-from typing import Any, cast
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
-from keyquorum_core.ledger.log_keys import LogSigner
+from keyquorum_coordinator.ledger.witnessing import cosigners
 from keyquorum_core.operators.roster import MAX_COSIGNERS
 from keyquorum_core.quorum import Custodian, Quorum
 
 MANY = [Custodian(f"c-{number:02}", ("CH", "DE", "IS")[number % 3]) for number in range(12)]
-SEQUENCER = SimpleNamespace(keys=LogSigner.generate("demo/ledger").keys)
 IDS = [custodian.id for custodian in MANY]
 
 
 def chosen(quorum: Quorum, cosigned: Iterable[str]) -> list[str]:
-    fanout = SimpleNamespace(
-        quorum=quorum, roster=SimpleNamespace(witnesses=dict, log_trust=lambda: None), running=0, links={}
-    )
-    return Witnesses(SEQUENCER, cast(Any, fanout))._chosen(cosigned)
+    return cosigners.chosen({name: [SimpleNamespace(signature=bytes(8))] for name in cosigned}, quorum)
 
 
 @pytest.mark.parametrize(

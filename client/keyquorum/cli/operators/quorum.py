@@ -28,6 +28,7 @@ def explain(
     """
     from keyquorum.cluster.files.documents import MAX_DOCUMENT, load_document
     from keyquorum_core.deciding import decisions
+    from keyquorum_core.operators.roster import MAX_COSIGNERS
     from keyquorum_core.quorum import load_quorum_document
     from keyquorum_runtime.disk.files import read_bytes
 
@@ -36,7 +37,7 @@ def explain(
     else:
         data = read_bytes(Path(file), "quorum file", max_bytes=MAX_DOCUMENT + 1)
     quorum = load_quorum_document(load_document(data, "quorum document"))
-    report, decided = quorum.resilience(), decisions(quorum)
+    report, decided = quorum.resilience(), decisions(quorum, cosigners=MAX_COSIGNERS)
     if as_json:
         custodians = [{"id": each.id, "jurisdiction": each.jurisdiction} for each in quorum.committee]
         output.emit(

@@ -230,9 +230,10 @@ def show_roster(roster: Roster, signed: list[str] | None, as_json: bool, before:
     from keyquorum.admin.operators.roster_review import certificate_facts, changes
     from keyquorum.cli.operators.quorum import show_limits
     from keyquorum_core.deciding import decisions
+    from keyquorum_core.operators.roster import MAX_COSIGNERS
 
     quorum = roster.quorum_of()
-    decided = decisions(quorum)
+    decided = decisions(quorum, cosigners=MAX_COSIGNERS)
     coordinators = [certificate_facts(pem) for pem in roster.coordinator_tls]
     changed = None if before is None else changes(before, roster)
     facts = {

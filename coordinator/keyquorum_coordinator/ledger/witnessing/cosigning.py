@@ -1,7 +1,6 @@
 """Shows the ledger to the custodians, and asks them to cosign it.
 
-Each release request comes with the checkpoint that contains its leaf, and with the new leaves. A custodian gets each
-checkpoint only once per stream, so many releases share one.
+Each release request comes with the checkpoint that contains its leaf, and with the new leaves.
 
 Everything that updates a custodian's view of the ledger goes over its ordered release stream, under one lock here, so
 that the consistency proofs follow each other. If a proof does not fit, because another coordinator updated the
@@ -23,24 +22,24 @@ import hashlib
 import math
 import secrets
 import time
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release, Rest
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
-from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies, fit_one_message
-from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures, Cosigned, merged
+from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies
+from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
+from keyquorum_coordinator.ledger.witnessing.cosigners import chosen, in_step
 from keyquorum_coordinator.ledger.witnessing.round import Round
 from keyquorum_coordinator.ledger.witnessing.spares import Held, Spares
+from keyquorum_coordinator.ledger.witnessing.updates import Update, Updates
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, failure
 from keyquorum_core.leaves.types import Alarm, custodian_seat
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, witnessed
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare
 from keyquorum_core.ledger.notes import Note, NoteSignature, parse_signature_lines
-from keyquorum_core.operators.roster import MAX_COSIGNERS
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import Question
@@ -48,9 +47,7 @@ from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Witnesses"]
 
-_REMEMBERED = 256
 _SLOW_SECONDS = 0.2  # after this time, a proof no longer waits for more than a quorum
-_IN_STEP_SECONDS = 10  # twice this is less than the least `max_cosignature_age`
 _RETRY_SECONDS = 0.5
 _LATE_SECONDS = 2.0
 _START_SECONDS = 5.0
@@ -63,46 +60,11 @@ _BUSY_SETTLE = 4
 _BUSY_LEAVES = 16  # new ones in one pause, which make it longer
 _PATIENCE_EACH = 0.001
 _LONGEST_PATIENCE = 0.05
-_VOUCH_AGAIN = 30
 _LONGEST_DELAY = 5.0
 _UNHEARD = pb.ReleaseRequest(unheard=True).SerializeToString()
 _ALARMS = frozenset({Reason.LEDGER_FORK, Reason.LEDGER_ROLLBACK})
 
 _log = logger()
-
-
-@dataclass(slots=True)
-class _Place:
-    """The ledger updates that one custodian has received over its current stream.
-
-    ``sent`` has the checkpoint sizes, and ``size`` is the largest of them. ``vouched`` is the newest note with a
-    quorum's cosignatures. ``heard`` has the time of the newest cosignature of each custodian and witness.
-    ``read`` is the number of leaves that the custodian has read, while that is less than ``size``."""
-
-    connection: int
-    size: int
-    sent: OrderedDict[int, None] = field(default_factory=OrderedDict)
-    vouched: bytes = b""
-    heard: dict[str, int] = field(default_factory=dict)
-    read: int | None = None
-
-    def reach(self, size: int) -> None:
-        self.size = max(self.size, size)
-        self.sent[size] = None
-        if len(self.sent) > _REMEMBERED:
-            self.sent.popitem(last=False)
-
-
-@dataclass(frozen=True, slots=True)
-class _Update:
-    """The ledger update that one custodian still needs. ``data`` is a serialised ``update`` field, or empty. The other
-    values describe what the custodian has afterwards."""
-
-    data: bytes
-    size: int
-    vouched: bytes
-    heard: Mapping[str, int] = field(default_factory=dict)
-    has_leaves: bool = False
 
 
 class Witnesses:
@@ -130,10 +92,9 @@ class Witnesses:
         self._settle = settle
         self._keys = fanout.roster.witnesses()
         self._cosignatures = cosignatures or Cosignatures(fanout.roster.log_trust())
-        self._places: dict[str, _Place] = {}
+        self._updates = Updates(sequencer, self._cosignatures, contents)
         self._order = asyncio.Lock()
         self._spares = Spares()
-        self._newest = 0
         self._new = asyncio.Event()
         self._hurried = asyncio.Event()
         self._cosigned = asyncio.Event()  # set after the next round that has a quorum
@@ -143,16 +104,13 @@ class Witnesses:
         self._prefix = secrets.token_hex(8)
         self._rounds = 0
         self._awaited_proofs = 0
-        self._kept_back: SignedCheckpoint | None = None  # from a hurried round; releases do not bring it either
         self._cosigning = 0  # the size of the checkpoint in the round that is under way
         self._cosigned_last: set[str] = set()
         self._contents = contents
         self._decided_at = -math.inf
-        self._tail: tuple[tuple[int, int], list[bytes], list[bytes]] = ((0, 0), [], [])
         self.ask_independent: Callable[[], Awaitable[None]] | None = None
         """Asks the independent witnesses to cosign now."""
-        self.copies = Copies(sequencer, fanout, lambda link: self._place(link).size, self._contents_of, self._behind)
-        self._encoded: tuple[SignedCheckpoint | None, bytes, Mapping[str, int]] = (None, b"", {})
+        self.copies = Copies(sequencer, fanout, self._updates.size_at, self._updates.contents_of, self._behind)
 
     def beside(self, fanout: Fanout) -> Witnesses:
         """The same log over other connections, for a drill. Use it for releases only: cosigning continues here."""
@@ -188,13 +146,13 @@ class Witnesses:
             spare = [] if late is None else self._fanout.beyond(quorum)
             links = [link for link in self._fanout.links.values() if link.id not in spare]
             await self._send_held(links)
-            target = await self._target(entry, links)
+            target = await self._updates.target(entry, links)
             await self._show([(entry, request)], target)
-            updates = await self._updates(target, links)
+            updates = await self._updates.for_release(target, links)
             data = {custodian: update.data for custodian, update in updates.items() if update.data}
 
             async def again(custodian: str, ledger_size: int) -> bytes:
-                return await self._anew(self._fanout.links[custodian], ledger_size, entry, request)
+                return await self._again(self._fanout.links[custodian], ledger_size, entry, request)
 
             rest = None if late is None else Rest(spare, self._spares, late)
             release = self._fanout.release(request, data, again, quorum, rest)
@@ -213,9 +171,9 @@ class Witnesses:
                 continue
             try:
                 newest = max((each.entry for each in held), key=lambda entry: entry.checkpoint.checkpoint.size)
-                target = await self._target(newest, [link])
+                target = await self._updates.target(newest, [link])
                 await self._show([(each.entry, each.request) for each in held], target)
-                update = await self._update(link, target)
+                update = await self._updates.make(link, target)
             except asyncio.CancelledError:  # the requests are not those of the caller that has left
                 for each in held:
                     self._spares.hold(link.id, each)
@@ -254,13 +212,6 @@ class Witnesses:
             async with asyncio.timeout(max(0.0, left)):
                 await self._ready.wait()
 
-    async def _target(self, entry: Entry, links: Iterable[Link]) -> SignedCheckpoint:
-        """The checkpoint to show: the leaf's own one, unless a custodian has already received a later one instead."""
-        size = entry.checkpoint.checkpoint.size
-        if size >= self._newest or all(size > place.size or size in place.sent for place in map(self._place, links)):
-            return entry.checkpoint
-        return await self._sequencer.reach(self._newest)
-
     async def _show(self, requests: Sequence[tuple[Entry, pb.ReleaseRequest]], target: SignedCheckpoint) -> None:
         """Put the proofs that ``target`` contains their leaves into the requests, unless they have them."""
         size = target.checkpoint.size
@@ -278,128 +229,29 @@ class Witnesses:
             if request.first_leaf:
                 request.first_inclusion_proof[:] = proofs[request.first_leaf_index]
 
-    def _place(self, link: Link) -> _Place:
-        place = self._places.get(link.id)
-        if place is None or place.connection != link.connections:
-            place = self._places[link.id] = _Place(link.connections, link.ledger_size)
-        return place
-
-    async def _updates(self, target: SignedCheckpoint, links: Iterable[Link]) -> dict[str, _Update]:
-        """The update of each custodian for a release. Most are at the same place, and get the same bytes."""
-        updates: dict[str, _Update] = {}
-        made: dict[tuple[object, ...], _Update] = {}
-        for link in links:
-            place = self._place(link)
-            # The first updates of a stream differ by custodian, because they have the cosignatures of the others.
-            name = "" if place.sent and place.heard else link.id
-            where = name, place.size, place.read, place.vouched, target.checkpoint.size in place.sent
-            if where not in made:
-                made[where] = await self._update(link, target)
-            updates[link.id] = made[where]
-        return updates
-
-    async def _update(
-        self, link: Link, target: SignedCheckpoint, *, cosign: bool = False, beside: bool = False, always: bool = False
-    ) -> _Update:
-        """The update that this custodian needs to reach ``target``.
-
-        A request to cosign has no cosignatures: the custodian must be able to cosign even if it finds them too old.
-        With ``beside``, no release waits for this update, so it includes the cosignatures of individual witnesses.
-        With ``always``, it is sent even if it has nothing new."""
-        place, size = self._place(link), target.checkpoint.size
-        vouched, note, heard = (None, b"", {}) if cosign else self._vouched()
-        kept_back = vouched is self._kept_back and bool(place.vouched) and not beside
-        if vouched is None or vouched.checkpoint.size > size or kept_back:
-            note, heard = place.vouched, {}
-        news = note != place.vouched
-        wanted = beside or not (cosign or place.heard)
-        others = self._others(link.id, {**place.heard, **heard}, size) if wanted else []
-        # A custodian that was started from an older copy notices this only by its own cosignature.
-        own = self._cosignatures.newest.get(link.id)
-        if own is not None and not place.sent and place.size < own.signed.checkpoint.size <= size:
-            others.append(own)
-        old = min(place.size, size)
-        first = old if place.read is None or size < place.size else min(old, place.read)
-        has_leaves = 0 < size - first <= MAX_TAIL
-        if not (always or cosign or news or others or has_leaves) and (size in place.sent or size < place.size):
-            return _Update(b"", size, note)
-        update = pb.CheckpointUpdate(
-            checkpoint=bare(target).encode(),
-            old_size=old,
-            consistency_proof=await self._sequencer.consistency(old, size),
-            cosign=cosign,
-        )
-        if has_leaves:
-            has_leaves = await self._add_leaves(update, first, size)
-        if news and vouched is not None:
-            update.cosigned = note
-            update.cosigned_proof.extend(await self._sequencer.consistency(vouched.checkpoint.size, size))
-        for signed in merged(others):
-            proof = await self._sequencer.consistency(signed.checkpoint.size, size)
-            update.vouched.append(pb.CosignedNote(note=signed.encode(), proof=proof))
-        heard = {**heard, **{each.name: each.time for each in others}}
-        return _Update(pb.ReleaseRequest(update=update).SerializeToString(), size, note, heard, has_leaves)
-
-    async def _add_leaves(self, update: pb.CheckpointUpdate, first: int, size: int) -> bool:
-        """Returns False if the leaves are too large. The custodian then catches up with copies."""
-        if self._tail[0] != (first, size):  # custodians usually need the same ones
-            leaves = await self._sequencer.leaves(first, size)
-            if not fit_one_message(leaves):
-                leaves = []
-            # Releases wait for this, so lost contents are fetched only for the copies.
-            self._tail = (first, size), leaves, await self._contents_of(leaves, fetch=False)
-        if not self._tail[1]:
-            return False
-        update.first = first
-        update.leaves.extend(self._tail[1])
-        update.contents.extend(self._tail[2])
-        return True
-
-    async def _contents_of(self, leaves: Iterable[bytes], *, fetch: bool = True) -> list[bytes]:
-        return [] if self._contents is None else await self._contents.of(leaves, fetch=fetch)
-
     def _behind(self, link: Link, read: int) -> None:
-        """The next update brings the leaves from there on. A custodian that has caught up can cosign again."""
-        place = self._place(link)
-        place.read = read if read < place.size else None
-        if link.id not in self._cosigned_last and place.size - read <= MAX_TAIL:
+        """A custodian that has caught up can cosign again."""
+        self._updates.has_read(link, read)
+        if link.id not in self._cosigned_last and self._updates.size_at(link) - read <= MAX_TAIL:
             self._cosigned_last.add(link.id)
             self.poke()
 
-    def _others(self, custodian: str, heard: Mapping[str, int], size: int) -> list[Cosigned]:
-        """Cosignatures of individual custodians and witnesses that this custodian does not have yet.
-
-        They are valid for a day, so an update less than 30 s newer can wait."""
-        return [
-            each
-            for name, each in self._cosignatures.newest.items()
-            if name != custodian and each.signed.checkpoint.size <= size
-            if each.time - heard.get(name, 0) >= _VOUCH_AGAIN
-        ]
-
-    def _sent(self, link: Link, update: _Update) -> None:
-        place = self._place(link)
-        if update.data:
-            place.reach(update.size)
-        if update.has_leaves:
-            place.read = None
-        place.vouched = update.vouched
-        place.heard |= update.heard
-        self._newest = max(self._newest, update.size)
+    def _sent(self, link: Link, update: Update) -> None:
+        self._updates.sent(link, update)
         self.copies.wake(link)
 
-    async def _anew(self, link: Link, ledger_size: int, entry: Entry, request: pb.ReleaseRequest) -> bytes:
+    async def _again(self, link: Link, ledger_size: int, entry: Entry, request: pb.ReleaseRequest) -> bytes:
         """The request again, for a custodian that has seen ``ledger_size`` leaves. Raises ``LEDGER_CONFLICT`` if this
         log has fewer."""
         async with self._order:
             await self._send_held([link])
             target = await self._sequencer.reach(max(ledger_size, entry.checkpoint.checkpoint.size))
             self._check_ahead(link, ledger_size, target)
-            self._places[link.id] = _Place(link.connections, ledger_size)
+            self._updates.start_from(link, ledger_size)
             copy = pb.ReleaseRequest()
             copy.CopyFrom(request)
             await self._show([(entry, copy)], target)
-            update = await self._update(link, target)
+            update = await self._updates.make(link, target)
             self._sent(link, update)
             self.copies.wake(link, doubt=True)
             return copy.SerializeToString() + update.data
@@ -423,15 +275,6 @@ class Witnesses:
         checkpoint costs every custodian a durable commit and the verification of two signatures."""
         running = self._fanout.running
         return min(_LONGEST_PATIENCE, running * _PATIENCE_EACH) if running >= _BUSY else 0.0
-
-    def _vouched(self) -> tuple[SignedCheckpoint | None, bytes, Mapping[str, int]]:
-        """The newest checkpoint that a quorum cosigned, its encoded note, and the times of the cosignatures."""
-        vouched = self._sequencer.witnessed
-        if vouched is None:
-            return None, b"", {}
-        if vouched is not self._encoded[0]:
-            self._encoded = (vouched, vouched.encode(), self._cosignatures.in_note(vouched))
-        return self._encoded
 
     # -- cosigning ----------------------------------------------------------------------------------------------------
 
@@ -481,8 +324,7 @@ class Witnesses:
         # All custodians together decide without the witnesses, which limit how often they may be asked.
         if self.ask_independent is not None and not self._cosigned_by_all(target):
             await self.ask_independent()
-        for place in self._places.values():
-            place.heard.clear()  # every cosignature counts now, however recent the one before it is
+        self._updates.repeat_cosignatures()
         return await self.show(question)
 
     def _cosigned_by_all(self, target: SignedCheckpoint) -> bool:
@@ -494,7 +336,7 @@ class Witnesses:
             if newest is None or newest.signed.checkpoint.size < target.checkpoint.size:
                 return False
             lines[name] = newest.lines
-        return len(_in_step(lines, self._fanout.quorum)) == len(lines)
+        return len(in_step(lines, self._fanout.quorum)) == len(lines)
 
     async def decide_soon(self) -> bool:
         """As :meth:`decide`, but only the fastest custodians that can decide are waited for. The others get the same
@@ -513,7 +355,7 @@ class Witnesses:
                 if name not in looked_at:
                     looked_at.add(name)
                     lines.update(self._verified(target, {name: asked.lines[name]}))
-                if decides(in_step := _in_step(lines, self._fanout.quorum)) and is_qualified(in_step):
+                if decides(agreeing := in_step(lines, self._fanout.quorum)) and is_qualified(agreeing):
                     return True
             return False
 
@@ -522,8 +364,7 @@ class Witnesses:
         if not enough(asked.lines):
             return False
         await self._publish(target, lines)
-        for place in self._places.values():
-            place.heard.clear()
+        self._updates.repeat_cosignatures()
         await self._tell(cosign=False, always=True)
         self._decided_at = time.monotonic()
         return True
@@ -558,7 +399,7 @@ class Witnesses:
             done, self._cosigning = False, self._sequencer.latest.checkpoint.size
             with _errors_logged():
                 done = await self._round(tasks, tell=tell)
-                self._kept_back = self._sequencer.witnessed if done and not tell else None
+                self._updates.kept_back = self._sequencer.witnessed if done and not tell else None
                 await self._cosignatures.keep()
             self._cosigning = 0
             if not done:
@@ -627,7 +468,7 @@ class Witnesses:
                 return whole.result()
             if self._awaited_proofs and not asked.done.is_set():
                 lines = self._verified(target, asked.lines)
-                if self._fanout.quorum.is_qualified(_in_step(lines, self._fanout.quorum)):
+                if self._fanout.quorum.is_qualified(in_step(lines, self._fanout.quorum)):
                     self._cosigned_last = set(lines)
                     await self._publish(target, lines)
                     return True
@@ -650,8 +491,8 @@ class Witnesses:
 
     async def _publish(self, target: SignedCheckpoint, lines: Mapping[str, Sequence[NoteSignature]]) -> None:
         """Store a quorum's verified cosignatures, and wake the callers that wait for a proof."""
-        chosen = self._chosen(lines, _out_of_step(lines, self._fanout.quorum).__getitem__)
-        await self._sequencer.add_cosignatures(target, [line for name in chosen for line in lines[name]])
+        names = chosen(lines, self._fanout.quorum)
+        await self._sequencer.add_cosignatures(target, [line for name in names for line in lines[name]])
         waiting, self._cosigned = self._cosigned, asyncio.Event()
         waiting.set()
 
@@ -673,7 +514,7 @@ class Witnesses:
                 else pb.ReleaseRequest(update=pb.CheckpointUpdate(question=question)).SerializeToString()
             )
             for link in links:
-                update = await self._update(link, target, cosign=cosign, beside=not cosign, always=always)
+                update = await self._updates.make(link, target, cosign=cosign, beside=not cosign, always=always)
                 self._send(link, replace(update, data=update.data + more), asked)
             return target, asked
 
@@ -685,9 +526,11 @@ class Witnesses:
             for link in self._fanout.links.values():
                 if link.connected and link.restored and link.ledger_size < accepted.checkpoint.size:
                     self._is_at(link.id, link.ledger_size)
-                    self._send(link, await self._update(link, accepted, cosign=True), Round([link.id], self._is_at))
+                    self._send(
+                        link, await self._updates.make(link, accepted, cosign=True), Round([link.id], self._is_at)
+                    )
 
-    def _send(self, link: Link, update: _Update, asked: Round) -> None:
+    def _send(self, link: Link, update: Update, asked: Round) -> None:
         self._sent(link, update)
         self._rounds += 1
         request_id = f"{self._prefix}-w{self._rounds}"
@@ -699,7 +542,7 @@ class Witnesses:
     def _is_at(self, custodian: str, ledger_size: int) -> None:
         """Note that another coordinator, or a drill's connection, has shown the custodian more of the ledger."""
         if ledger_size <= self._sequencer.latest.checkpoint.size:
-            self._places[custodian] = _Place(self._fanout.links[custodian].connections, ledger_size)
+            self._updates.start_from(self._fanout.links[custodian], ledger_size)
             self.copies.wake(self._fanout.links[custodian], doubt=True)
 
     def _verified(self, target: SignedCheckpoint, answers: dict[str, bytes]) -> dict[str, tuple[NoteSignature, ...]]:
@@ -722,26 +565,6 @@ class Witnesses:
             self._cosignatures.take(custodian, seen.current[custodian], target, out[custodian])
         return out
 
-    def _chosen(self, cosigned: Iterable[str], off: Callable[[str], int] = lambda name: 0) -> list[str]:
-        """A quorum that fits into one note. The choice stays the same from round to round if possible.
-
-        Those whose time is most seconds ``off`` are left out first."""
-        chosen = ranked = sorted(cosigned, key=lambda name: (off(name), name))
-        for name in reversed(ranked):
-            if len(chosen) <= MAX_COSIGNERS:
-                break
-            rest = [each for each in chosen if each != name]
-            if self._fanout.quorum.is_qualified(rest):
-                chosen = rest
-        if len(chosen) <= MAX_COSIGNERS:
-            return chosen
-        # Under a rule with alternatives, those that were left out can belong to the only quorum that fits.
-        for most in sorted(set(map(off, ranked))):
-            fewest = self._fanout.quorum.fewest_among([name for name in ranked if off(name) <= most])
-            if 0 < len(fewest) <= MAX_COSIGNERS:
-                return list(fewest)
-        return chosen
-
     async def _look_at(self, refusals: dict[str, KeyquorumError]) -> None:
         """Log each alarm of a custodian once, and put it into the ledger if possible."""
         for custodian, error in refusals.items():
@@ -753,21 +576,6 @@ class Witnesses:
             leaf = _alarm_leaf(custodian, error, int(self._clock()))
             if leaf:
                 await self._sequencer.append(leaf, b"alarm:" + hashlib.sha256(leaf).digest())
-
-
-def _out_of_step(lines: Mapping[str, Sequence[NoteSignature]], quorum: Quorum) -> dict[str, int]:
-    """By how many seconds each cosignature is too far from the quorum time.
-
-    A liar could choose a time that counts here, but is too late or too early for the other custodians."""
-    times = {name: [int.from_bytes(line.signature[:8], "big") for line in lines[name]] for name in lines}
-    # Liars could choose a median: they can be a majority without being a quorum.
-    middle = quorum.reached({name: min(times[name]) for name in times})
-    return {name: max(0, *(abs(each - middle) - _IN_STEP_SECONDS for each in times[name])) for name in times}
-
-
-def _in_step(lines: Mapping[str, Sequence[NoteSignature]], quorum: Quorum) -> list[str]:
-    """The custodians whose times agree. If they are a quorum, one of these times is an honest one."""
-    return [name for name, seconds in _out_of_step(lines, quorum).items() if not seconds]
 
 
 @contextlib.contextmanager
