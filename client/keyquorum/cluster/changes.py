@@ -257,7 +257,7 @@ class Changes:
 
     def _question(self, topics: Iterable[Topic], changes: Iterable[str]) -> Question:
         tags = sorted({each.tag for each in topics})
-        return Question(secrets.token_hex(16), tuple(tags), tuple(sorted(set(changes))), self.history())
+        return Question(secrets.token_hex(16), tuple(tags), tuple(sorted(set(changes))), self._history())
 
     async def _reading(self, question: Question, claimed: Claimed[pb.StateResponse]) -> Reading:
         if version := self._profile.gap_after():  # keys that were made under the skipped rosters need them
@@ -276,8 +276,13 @@ class Changes:
             history = statements.agreed("the history", lambda each: each.history)
             # A custodian can know the caller's history without knowing that it is decided. Its own is older then.
             if history != question.history and statements.agreed("the history", lambda each: each.knows_decided):
-                _keep(self._file, history.encode())
+                self._advance_history(question.history, history)
         return Reading(statements, dict(answer.contents), answer.subjects, answer.team)
+
+    def _advance_history(self, asked_with: str, stated: str) -> None:
+        # The coordinator could delay an answer until another call has stored a later history.
+        if self._history() == asked_with:
+            _keep(self._file, stated.encode())
 
     async def _follow(self, present: str) -> None:
         """Pin the roster that a quorum of the pinned one states. The operators' signatures must lead to it."""
@@ -300,7 +305,7 @@ class Changes:
         if chain:
             self._profile.advance(chain[::-1])
 
-    def history(self) -> str:
+    def _history(self) -> str:
         """The last decided history that this profile saw. Custodians that lack it do not count."""
         try:
             found = self._file.read_text("ascii")

@@ -17,7 +17,7 @@ from keyquorum_core.ceremony.certified import read_certificate, verify_certifica
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
-from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.changes.statement import MAX_ASKED, Statement, TopicState
 from keyquorum_core.changes.topics import Topic
@@ -346,6 +346,9 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     def quorum_says(holds: Callable[[Statement], bool]) -> bool:
         return profile.quorum.is_qualified([name for name, each in statements.current.items() if holds(each)])
 
+    with suppress(KeyquorumError):  # first, because the coordinator can withhold the next certificate
+        decided = Span.parse(statements.decided(key_topic(found.key_id)).means).last
+        profile.note_end(found.key_id, decided - 1, statements.roster)
     entered = statements.newest(key_topic(found.key_id)).digest
     claimed = _claimed(found)
     imported = require_real(claimed, statements, profile.quorum, may_be_older=may_be_older(found, profile))
@@ -358,9 +361,13 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
         is_newest = quorum_says(lambda each: each.keys.get(found.key_id) in ("", claimed.held))
     tag, key_tag = epoch_topic(found.key_id, found.epoch).tag, key_topic(found.key_id).tag
     erased = quorum_says(lambda each: _has_erased(each.topic(tag)))
+    if is_newest and (erased or entered):
+        profile.note_end(found.key_id, found.epoch if erased else found.epoch - 1, statements.roster)
     # The ledger does not know of erasures from before its say. The coordinator could invent one, to keep stolen seeds.
     if erased or (found.state == "destroyed" and _is_gone(claimed, statements, profile.quorum)):
         return replace(found, state="destroyed"), is_newest
+    # Liars and a custodian that has missed a rotation or an erasure could state this epoch again.
+    is_newest = is_newest and not profile.has_ended(found.key_id, found.epoch)
     newest = "active" if entered or imported else UNCONFIRMED
     # A continuation could leave out the rotation away from stolen seeds, or the erasure of this epoch.
     if not quorum_says(lambda each: not each.topic(key_tag).kept and each.topic(tag).kept_means != ERASED):

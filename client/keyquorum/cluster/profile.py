@@ -39,6 +39,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from keyquorum.cluster.files.ended_epochs import EndedEpochs
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.files.profiles import find_profile
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -113,6 +114,10 @@ class Profile:
     """Tells whether that file has changed since."""
     verified: dict[bytes, EpochCertificate] = field(default_factory=dict, init=False, compare=False)
     """A cache of the certificates that were verified against these rosters, by the SHA-256 of their envelope."""
+    _ended: EndedEpochs = field(init=False, compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "_ended", EndedEpochs(self.state_dir))
 
     def __repr__(self) -> str:
         return f"Profile({self.cluster} at {self.coordinator}, {self.callers()})"
@@ -124,6 +129,14 @@ class Profile:
     def roster_of(self, digest: str) -> Roster:
         """The roster with this digest, or the pinned roster if that one is not available."""
         return self.earlier.get(digest, self.roster)
+
+    def has_ended(self, key_id: str, epoch: int, *, from_memory: bool = False) -> bool:
+        """Whether a quorum has ever told this profile of a later epoch, or of this one's erasure."""
+        return epoch <= (self._ended.known if from_memory else self._ended.read)(self.roster.digest, key_id)
+
+    def note_end(self, key_id: str, epoch: int, stated_under: str) -> None:
+        """Remember that the epochs up to this one have ended. ``stated_under`` is the digest of the quorum's roster."""
+        self._ended.note(stated_under, key_id, epoch)
 
     def advance(self, envelopes: Sequence[bytes]) -> None:
         """Pin the last of a chain of rosters, here and in the file if it can be written.

@@ -71,7 +71,7 @@ class Signing:
         match form.get("decision"):
             case "sign":
                 self._say(f"The browser asks to sign: {title}, {digest}")
-                return self._inbox.sign(digest, form.get("words", ""))
+                return self._inbox.sign(digest, form.get("words", ""), may_replace="replaces" in form)
             case "refuse":
                 self._say(f"The browser asks to refuse: {title}, {digest}")
                 self._inbox.refuse(digest, form.get("reason", ""))

@@ -180,7 +180,7 @@ async def _with_newest(
     """A quorum that answers a request for new data has not retired the epoch. So a known epoch needs no look-up."""
     known = [each for each in session.certificates.values() if each.key_id == key and each.state == "active"]
     found = max(known, key=lambda each: each.epoch, default=None)
-    if found is None or found.quorum != session.profile.quorum:
+    if found is None or found.quorum != session.profile.quorum or session.profile.has_ended(key, found.epoch):
         found = await look_up()
     while True:
         await session.check_usable(found)

@@ -85,6 +85,11 @@ class Statements:
         for name in self.valid.keys() - self.current.keys():
             self.problems[name] = "too few others have vouched for its view of the ledger"
 
+    @property
+    def roster(self) -> str:
+        """The digest of the roster whose keys have signed them."""
+        return self._roster
+
     def other_roster(self) -> str:
         """The digest of another roster that a quorum uses or has read in the ledger. Empty if there is none."""
         for digest in sorted({each.roster for each in self._others.values()} - {self._roster}):

@@ -260,6 +260,13 @@ def test_an_operator_gives_the_board_back_what_it_has_lost(founded, made):
 # -- people ------------------------------------------------------------------------------------------------------------
 
 
+def test_a_plan_warns_of_a_rule_that_cannot_give_all_promises(called):
+    for needed in (2, 3):
+        called.plan(quorum=needed)
+        said = called.client("olga", "cluster", "plan", called.root / "cluster.yaml")
+        assert ("WARNING: The loss of one custodian ends every key" in said) is (needed == 3)
+
+
 def test_of_two_custodians_with_one_name_the_words_select_one(called):
     called.join("custodian", "ch-1", folder="twin")
     JoiningStore(called.root / "twin").trust(called.request("olga"))

@@ -2,16 +2,15 @@
 
 import asyncio
 import shutil
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, next_roster, older, scene
 from tests.adversarial.reports.test_false_stored_headers import on_wire
@@ -61,23 +60,12 @@ async def hidden_from_one(scene):
 async def test_no_encryption_under_an_epoch_that_the_client_has_rotated(five):
     async with connect(five) as client:
         cipher = client.cipher("key-2", **ABOUT)
-        await cipher.encrypt(b"before")
+        old = await cipher.encrypt(b"before")
         async with hidden_from_one(five):
             assert (await client.key_rotate("key-2")).epoch == 2
         await fails(Reason.NO_QUORUM, client.cipher("key-2", **ABOUT).encrypt(b"a new cipher refuses"))
-        with suppress(KeyquorumError):
-            assert epoch_of(await cipher.encrypt(b"after")) == 2
-
-
-async def test_a_rewrap_does_not_end_under_a_retired_epoch(five):
-    async with connect(five) as client:
-        cipher = client.cipher("key-2", **ABOUT)
-        old = await cipher.encrypt(b"before")
-        async with hidden_from_one(five):
-            await client.key_rotate("key-2")
-            assert (await cipher.state()).epoch == 2
-        with suppress(KeyquorumError):
-            assert epoch_of(await cipher.rewrap(old)) == 2
+        await fails(Reason.NO_QUORUM, cipher.encrypt(b"after"))
+        await fails(Reason.NO_QUORUM, cipher.rewrap(old))
 
 
 async def test_a_kept_key_ends_when_a_quorum_states_a_later_epoch(scene, monkeypatch):
@@ -85,11 +73,10 @@ async def test_a_kept_key_ends_when_a_quorum_states_a_later_epoch(scene, monkeyp
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         await cipher.encrypt(b"before")
-        await client.key_rotate("key-1")
+        await scene.run(await scene.plan(Kind.ROTATE))
         on_wire(monkeypatch, lambda _, answer: answer.CopyFrom(first) if isinstance(answer, pb.Key) else None)
         await fails(Reason.EPOCH, cipher.prepare())
-        with suppress(KeyquorumError):
-            assert epoch_of(await cipher.encrypt(b"after")) == 2
+        await fails(Reason.EPOCH, cipher.encrypt(b"after"))
 
 
 async def test_a_kept_key_ends_when_a_check_finds_its_epoch_destroyed(scene):

@@ -175,6 +175,7 @@ class Client:
         self._cluster, self._custodians, self._choices = cluster, custodians, _Choices()
         rosters = {each.digest: each for each in (cluster.before, cluster.after)}
         self._profile = SimpleNamespace(roster=cluster.after, quorum=cluster.quorum, roster_of=rosters.get)
+        self._profile.has_ended = self._profile.note_end = lambda *_: False  # each question is that of a new profile
         self._connection = SimpleNamespace(begin=lambda: None)
         self._disks: Sequence[Disk] = ()
         self._epochs: Sequence[Epoch] = ()

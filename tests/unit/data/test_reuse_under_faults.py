@@ -30,10 +30,11 @@ class Scene:
         self.session = session = AsyncMock(profile=Mock(state_dir=folder), connection=Mock(), grace=1.0)
         session.profile.principal.return_value.name = "alice"
         session.profile.roster.version = 1
+        session.profile.has_ended.return_value = False
         session.pinned = session.profile
         session.unlocked.return_value = Mock(**{"identity.public.to_bytes.return_value": b"alice"})
         session.newest = self.newest
-        monkeypatch.setattr(source, "Epochs", lambda *_: SimpleNamespace(keep=self.keep, history=str))
+        monkeypatch.setattr(source, "Epochs", lambda *_: SimpleNamespace(keep=self.keep))
         monkeypatch.setattr(source, "most_slots", lambda _: 1000)
         monkeypatch.setattr(source.Source, "_new", self.new)
         monkeypatch.setattr(source.Source, "_open", self.open)

@@ -153,17 +153,22 @@ class Inbox:
                 return [f"  Compared with epoch {key.epoch}, it changes{':' if lines else ' no setting.'}", *lines]
         return ["! Its changes to the key are NOT shown. Compare it with `keyquorum key show`."]
 
-    def sign(self, digest: str, words: str = "") -> Item:
+    def sign(self, digest: str, words: str = "", *, may_replace: bool = True) -> Item:
         """Signs a document, and returns its new state. A request needs its ``words``, and becomes a list of members.
 
         A list of members that gives an owner's name to other keys needs the words of these keys, separated by commas.
         An operator can also add a signature to a complete bulletin, for custodians that require more.
+        Give :attr:`Item.replaces_member` of the item that the operator has read as ``may_replace``.
 
         Raises ``NOT_FOUND``, ``ROLLBACK`` if a newer version is known, and ``DIGEST`` for other words.
         """
         with self._lock:
             view, item = self._find(digest)
             if item.kind == REQUEST:
+                # The coordinator could hide a list of members while the operator reads the request.
+                if item.replaces_member and not may_replace:
+                    message = f"the {item.title} would replace a member, and this was not shown"
+                    raise StateError(Reason.STATE, message, next_step="Open the request again, and decide.")
                 return self._admit(view, digest, words)
             document = view.documents[digest]
             newest = view.superseded_by(document)

@@ -56,6 +56,11 @@ class Item:
         """:attr:`consequences` as lines for people. A line that begins with ``!`` says that something breaks."""
         return tuple(in_lines(self.consequences))
 
+    @property
+    def replaces_member(self) -> bool:
+        """Whether it is a request for a name that a member with other keys has."""
+        return self.kind == REQUEST and any(each.startswith("-") for each in self.changes)
+
     def as_dict(self) -> dict[str, object]:
         """The item as JSON values."""
         return asdict(self)
@@ -371,7 +376,8 @@ class OperatorView:
         changes = [f"+ {request}: gets a certificate" + (", and may ask for keys" if request.role == "owner" else "")]
         if is_pool(request):
             changes = [f"+ {request}: a pool. Its workers get certificates when cluster.yaml gives it `replicas`"]
-        if str(request) in self.members():
+        # A signature builds on this operator's own proposal, which others may have completed unseen.
+        if str(request) in self.members() or any(str(request) in each.body for each in self.signed(MEMBERS)):
             changes.append(f"- the current {request}, who has other keys")
         if sum(str(each) == str(request) for each in self.register.requests.values()) > 1:
             changes.append("  Several requests have this name. Only the words tell them apart.")

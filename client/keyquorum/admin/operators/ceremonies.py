@@ -566,6 +566,7 @@ class Ceremonies:
             raise
         with Report(Needs.DECISION, step, reason=Reason.LEDGER_UNWITNESSED) as report:
             report.take(statements, made.digest, f"epoch {plan.epoch} of key {plan.key_id}")
+        self._profile.note_end(plan.key_id, plan.epoch - 1, statements.roster)
 
     async def _run(
         self,

@@ -151,7 +151,10 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
     from keyquorum.admin.inbox import planning
     from keyquorum.admin.inbox.completion import planned_steps
     from keyquorum.admin.inbox.effects import in_lines
+    from keyquorum.cli.operators.quorum import show_limits
     from keyquorum.cluster.profile import load_profile
+    from keyquorum_core.deciding import decisions
+    from keyquorum_core.operators.roster import MAX_COSIGNERS
 
     view = inbox.view()
     earlier = load_profile(inbox.profile, expired=True).earlier if inbox.profile.exists() else {}
@@ -162,6 +165,8 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
     roster = next((each.roster for each in documents if each.kind == "roster"), None)
     if roster and chain:
         warn_of_older_nodes(chain[-1].roster, roster, inbox.profile)
+    if roster and (not chain or chain[-1].roster.quorum_of() != roster.quorum_of()):
+        show_limits(decisions(roster.quorum_of(), cosigners=MAX_COSIGNERS))
     found, steps = inbox.consequences(documents, view), []
     if chain and (roster or chain[-1].version > 1):
         steps = planned_steps(inbox, view, roster or chain[-1].roster)

@@ -245,6 +245,7 @@ def _decide(
         if show:  # before the prompt for the passphrase. Scripts read standard output
             item = inbox.item(digest)
             show_changes(item.title, item.digest, (*item.changes, *item.effects), err=True)
+            return inbox.sign(digest, words, may_replace=item.replaces_member)
         return inbox.sign(digest, words)
     return inbox.item(digest)
 
@@ -257,7 +258,10 @@ def _ask(inbox: Inbox, item: Item) -> None:
             if answer == "sign" and item.words_of:
                 words = ",".join(typer.prompt(f"The words of {each}", err=True) for each in item.words_of)
             try:
-                decided = _decide(inbox, item.digest, reason, "1d" if answer == "postpone" else None, words)
+                if answer == "sign":
+                    decided = inbox.sign(item.digest, words, may_replace=item.replaces_member)
+                else:
+                    decided = _decide(inbox, item.digest, reason, "1d" if answer == "postpone" else None, words)
                 show_state(decided, outcomes_of(inbox, [decided]))
                 return
             except KeyquorumError as error:

@@ -9,5 +9,6 @@
 - ``keyfiles``: key files of owners and operators
 - ``keeper``: holds an unlocked key file for a limited time
 - ``marks``: remembers what was verified before
+- ``ended_epochs``: remembers which epochs take no new data
 - ``known_keys``: remembers the owner's confirmed keys and unconfirmed data files
 """

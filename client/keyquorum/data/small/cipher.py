@@ -298,8 +298,10 @@ class AsyncCipher:
 
     def _for_writing(self) -> SlotKey | None:
         """The kept key, until its time ends or a look-up finds a rotation, an erasure or a roster."""
-        kept = self._writing if self._is_present() and not self._seen.refused else None
-        return None if kept is None or _now() >= kept[1] or kept[0].epoch < self._seen.epoch else kept[0]
+        kept = self._writing if self._is_present() else None
+        if kept is None or _now() >= kept[1] or kept[0].epoch < self._seen.epoch:
+            return None
+        return None if self._session.pinned.has_ended(self._scope.key_id, kept[0].epoch, from_memory=True) else kept[0]
 
     def _decrypt_at_once(self, ciphertext: bytes, associated_data: bytes) -> bytes | None:
         """As :meth:`_encrypt_at_once`."""

@@ -75,16 +75,12 @@ class Epochs:
         self._scope = scope
         self._owner = owner
         self._file = slots_file(scope.owner, scope.name)
-        self._reader = changes_of(session)  # refuses a cluster whose ledger decides nothing
+        changes_of(session)  # refuses a cluster whose ledger decides nothing
 
     @property
     def _changes(self) -> Changes:
         """A new one for each call, because each warns only once of a change."""
         return changes_of(self._session)
-
-    def history(self) -> str:
-        """The last decided history that any user of this profile has seen."""
-        return self._reader.history()
 
     def _mark(self, owner: PublicIdentity, epoch: int) -> Topic:
         return kept(owner, self._scope.key_id, epoch, self._file)

@@ -35,7 +35,6 @@ _LONGEST_PAUSE: Final = 60.0
 _EMPTY: Final = ", and the stock is empty"
 _SHORT_GRACE: Final = 1.0
 """Seconds to wait for the last custodians if the stock can replace them."""
-_NO_NEW_DATA: Final = Reason.EPOCH, Reason.KEY_STATE, Reason.QUORUM_RULE, Reason.LEDGER_UNWITNESSED
 _LOG = logging.getLogger("keyquorum")
 
 
@@ -49,8 +48,6 @@ class Seen:
     epoch: int = 0
     roster: int = 0
     """The version of the roster whose custodians have stated it."""
-    refused: bool = False
-    """Whether the last look-up has shown that the known epoch takes no new data, but has found no other."""
 
 
 class _Failures:
@@ -86,8 +83,6 @@ class Source:
         self._present: tuple[KeyRecord, Stock] | None = None
         self._kept_under = 0
         """The version of the roster whose custodians have stated that they keep the present epoch."""
-        self._history = ""
-        """The profile's history before the last look-up."""
         self._changing = asyncio.Lock()
         self._filling = False
         self._needs_approvals = False  # then a call must not wait for people a second time, only for the stock
@@ -112,16 +107,18 @@ class Source:
 
     async def _newest(self, *, unless_known: bool = False) -> tuple[KeyRecord, Stock]:
         async with self._changing:
-            if unless_known and self._present is not None and not self._may_be_outdated(self._present[0]):
+            if unless_known and self._present is not None:
                 return self._present
-            history = self.epochs.history()
-            try:
-                record, roster = await self._look_up()
-            except KeyquorumError as error:
-                # The coordinator could withhold the next certificate, to keep a retired epoch's key in use.
-                self._seen.refused |= error.reason in _NO_NEW_DATA
-                raise
-            self._seen.refused = False
+            while True:
+                roster = self._session.profile.roster.version
+                record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
+                if roster == self._session.profile.roster.version:
+                    break
+            # A custodian that stays away can delay the next steps. That must not keep a retired epoch's key in use.
+            if roster > self._seen.roster:  # earlier custodians could have invented a high number
+                self._seen.roster, self._seen.epoch = roster, 0
+            self._seen.epoch = max(record.epoch, self._seen.epoch)
+            await self._session.check_usable(record)
             is_same = self._present is not None and self._present[0].certificate_sha256 == record.certificate_sha256
             if not is_same or self._kept_under != roster:
                 await self.epochs.keep(record.epoch)
@@ -131,39 +128,16 @@ class Source:
                 path = self._session.profile.state_dir / "slots" / self.digest.hex()[:32]
                 self._present = record, await asyncio.to_thread(Stock, path, H("keyquorum/v1/stock", *parts))
                 self._failed = _Failures()
-            self._history = history
             return self._present
-
-    async def _look_up(self) -> tuple[KeyRecord, int]:
-        """The newest epoch if it is usable, and the version of the roster whose custodians have stated it."""
-        while True:
-            roster = self._session.profile.roster.version
-            record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
-            if roster == self._session.profile.roster.version:
-                break
-        # A custodian that stays away can delay the next steps. That must not keep a retired epoch's key in use.
-        if roster > self._seen.roster:  # earlier custodians could have invented a high number
-            self._seen.roster, self._seen.epoch = roster, 0
-        self._seen.epoch = max(record.epoch, self._seen.epoch)
-        await self._session.check_usable(record)
-        return record, roster
-
-    def _may_be_outdated(self, record: KeyRecord) -> bool:
-        if self._seen.refused or record.epoch < self._seen.epoch:
-            return True
-        # A key request names no history. Liars and a custodian that has missed a rotation could still answer it.
-        return self._history != self.epochs.history()
 
     async def for_new_data(self, count: int) -> list[SlotKey]:
         """Confirmed keys of the newest epoch: at least one, and at most ``count`` or what one request has room for.
 
-        A quorum that answers a request for new data has not retired the epoch. So a known epoch needs a look-up
-        only if this profile may know more than that quorum.
+        A quorum that answers a request for new data has not retired the epoch. So a known epoch needs no look-up.
         """
-        known = self._present
-        if known is None or self._may_be_outdated(known[0]):
-            known = await self._newest(unless_known=True)
-        record, stock = known
+        record, stock = self._present or await self._newest(unless_known=True)
+        if record.epoch < self._seen.epoch or self._session.profile.has_ended(self.scope.key_id, record.epoch):
+            record, stock = await self._newest()
         while True:
             try:
                 await self._session.check_usable(record)

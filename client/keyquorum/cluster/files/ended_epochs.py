@@ -1,0 +1,59 @@
+"""Remembers which epochs take no new data, because a quorum has stated a later one or their erasure as decided.
+
+Liars and a custodian that has missed that change are a quorum too, and could state such an epoch as the newest.
+
+On disk, each number is an empty file. So neither a late answer nor another process can lower it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from keyquorum_core.encoding.transcript import H
+
+__all__ = ["EndedEpochs"]
+
+
+class EndedEpochs:
+    """The last ended epoch of each key, or 0.
+
+    ``roster`` is the digest of the roster whose custodians have stated it. Replaced ones could invent a high number.
+    """
+
+    def __init__(self, state_dir: Path) -> None:
+        self._state_dir = state_dir
+        self._known: dict[tuple[str, str], int] = {}
+
+    def known(self, roster: str, key_id: str) -> int:
+        """What this client has learned or read so far. Any thread may call this."""
+        return self._known.get((roster, key_id), 0)
+
+    def read(self, roster: str, key_id: str) -> int:
+        """Also what other processes of the profile have learned."""
+        if (stored := max(_numbers(self._folder(roster, key_id)), default=0)) > self.known(roster, key_id):
+            self._known[roster, key_id] = stored
+        return self.known(roster, key_id)
+
+    def note(self, roster: str, key_id: str, epoch: int) -> None:
+        """Remember that all epochs up to this one have ended. With a read-only profile, only this client does."""
+        if epoch <= self.known(roster, key_id) or epoch <= self.read(roster, key_id):
+            return
+        self._known[roster, key_id], folder = epoch, self._folder(roster, key_id)
+        with suppress(OSError):
+            for each in (self._state_dir, folder.parent, folder):
+                each.mkdir(mode=0o700, parents=True, exist_ok=True)
+            (folder / str(epoch)).touch(mode=0o600)
+            for lower in sorted(_numbers(folder))[:-1]:
+                (folder / str(lower)).unlink(missing_ok=True)
+
+    def _folder(self, roster: str, key_id: str) -> Path:
+        name = H("keyquorum/v1/ended-epochs", roster.encode(), key_id.encode()).hex()[:32]
+        return self._state_dir / "ended-epochs" / name
+
+
+def _numbers(folder: Path) -> list[int]:
+    try:
+        return [int(each.name) for each in folder.iterdir() if each.name.isdecimal()]
+    except OSError:
+        return []

@@ -1,0 +1,158 @@
+"""A client does not go back behind what it has verified, and the console signs what it has shown."""
+
+import asyncio
+import re
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+
+import pytest
+
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.files.ended_epochs import EndedEpochs
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.release.ciphertext import epoch_of
+from keyquorum_custodian.server.calls import ledger_copies, release_stream, services
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.v1.changes_pb2 import StateResponse
+from tests.adversarial.coordinator.test_lying_board import founded, made
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, older, scene
+from tests.adversarial.reports.test_false_stored_headers import on_wire
+from tests.adversarial.running.test_running_ciphers import five, hidden_from_one
+from tests.adversarial.running.test_running_clients import LIARS
+from tests.support.board import PASSPHRASE
+from tests.support.processes.console import console_of
+
+__all__ = ["five", "founded", "made", "older", "scene"]
+
+
+@asynccontextmanager
+async def delayed(monkeypatch, call):
+    """The coordinator holds back the first statements for this call until the block ends."""
+    honest, held, free = Connection.unary, asyncio.Event(), asyncio.Event()
+
+    async def unary(self, method, request, **options):
+        answer = await honest(self, method, request, **options)
+        if isinstance(answer, StateResponse) and not held.is_set():
+            held.set()
+            await free.wait()
+        return answer
+
+    monkeypatch.setattr(Connection, "unary", unary)
+    task = asyncio.create_task(call)
+    await held.wait()
+    yield
+    free.set()
+    with suppress(KeyquorumError):
+        await task
+
+
+async def test_false_histories_do_not_keep_a_client_at_a_retired_epoch(five, monkeypatch):
+    state = ledger_copies.state
+
+    def lie(node, question):
+        return replace(state(node, question), history="ab" * 32) if node.config.id in LIARS else state(node, question)
+
+    async with connect(five) as client:
+        cipher = client.cipher("key-2", **ABOUT)
+        old = await cipher.encrypt(b"before")
+        await cipher.prepare()
+        for module in (ledger_copies, release_stream, services):
+            monkeypatch.setattr(module, "state", lie)
+        async with hidden_from_one(five):
+            assert (await client.key_rotate("key-2")).epoch == 2
+        made = [*await cipher.encrypt_many([b"after"]), *await cipher.rewrap_many([old])]
+        assert [epoch_of(each) for each in made if isinstance(each, bytes)] == []
+        async with connect(five) as later:
+            await fails(Reason.EPOCH, later.key("key-2"))
+        await fails(Reason.EPOCH, client.data_key("key-2", **ABOUT))
+
+
+async def test_a_delayed_answer_does_not_bring_back_an_older_history(scene, monkeypatch):
+    async with connect(scene) as client:
+        changes = client._session.changes("owner")
+        await scene.generate("key-2")
+        async with delayed(monkeypatch, client.key("key-1")):
+            await client.key_rotate("key-1")
+            newest = changes._history()
+        assert changes._history() == newest
+
+
+async def test_a_delayed_check_does_not_bring_back_a_kept_key(scene, monkeypatch):
+    (first,) = await scene.epochs()
+    async with connect(scene) as client:
+        cipher, other = (client.cipher("key-1", name=name, reuse="1d", **ABOUT) for name in ("a", "b"))
+        await cipher.encrypt(b"before")
+        await other.prepare()
+        async with delayed(monkeypatch, other.prepare()):
+            await scene.run(await scene.plan(Kind.ROTATE))
+            on_wire(monkeypatch, lambda _, answer: answer.CopyFrom(first) if isinstance(answer, pb.Key) else None)
+            await fails(Reason.EPOCH, cipher.prepare())
+        await fails(Reason.EPOCH, cipher.encrypt(b"after"))
+
+
+async def test_a_kept_key_ends_when_the_state_shows_its_epoch_destroyed(scene):
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", reuse="1d", **ABOUT)
+        await cipher.encrypt(b"before")
+        erasure = asyncio.create_task(scene.run(await scene.plan(Kind.DESTROY)))
+        while not erasure.done():
+            scene.approve()
+            await asyncio.sleep(0.1)
+        await erasure
+        assert [each.state for each in (await cipher.state()).epochs] == ["destroyed"]
+        await fails(Reason.KEY_STATE, cipher.encrypt(b"no one could open this"))
+
+
+async def test_the_console_replaces_no_owner_that_its_page_did_not_show(founded):
+    scene, olga = founded, founded.inbox("olga")
+    await asyncio.to_thread(scene.join, "owner", "bob")
+    real = scene.request("bob")
+    olga.view()
+    async with console_of(scene.root / "olga/profile.toml", PASSPHRASE) as console:
+        await asyncio.to_thread(scene.join, "owner", "bob", folder="second")
+        second = scene.request("second")
+        listed = olga.sign(real.digest, real.words)
+        before = set(scene.board.truth.values())
+        assert scene.inbox("per").sign(listed.digest).state == "complete"
+        scene.board.lie = lambda _: list(before)
+        page = await console.text(f"inbox/{second.digest}")
+        scene.board.lie = list
+        with pytest.raises(KeyquorumError, match="would replace a member"):
+            olga.sign(second.digest, second.words, may_replace=False)
+        form = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w*)"', page))
+        form |= {"decision": "sign", "words": second.words}
+        await console.http.post(f"/view/inbox/{second.digest}", params=form)
+    signed = [each.body["owner bob"] for each in olga.view().signed("members")]
+    assert "- the current owner bob" in page
+    assert second.digest in signed
+
+
+async def test_a_kept_key_ends_whichever_error_hides_the_rotation(scene, monkeypatch):
+    """The coordinator sends the old certificate, and stops answering once a quorum has stated the new one."""
+    monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", (0.05, 0.2, 0.5, 1.0))  # the fixture has removed them
+    left = list(await scene.epochs())
+
+    def edit(_, answer):
+        if isinstance(answer, pb.Key):
+            if not left:
+                raise UnavailableError(Reason.UNAVAILABLE, "busy")
+            answer.CopyFrom(left.pop())
+
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", reuse="1d", **ABOUT)
+        await cipher.encrypt(b"before")
+        await scene.run(await scene.plan(Kind.ROTATE))
+        on_wire(monkeypatch, edit)
+        await fails(Reason.UNAVAILABLE, cipher.prepare())
+        await fails(Reason.UNAVAILABLE, cipher.encrypt(b"after"))
+
+
+def test_the_last_ended_epoch_never_falls_and_belongs_to_one_roster(tmp_path):
+    (tmp_path / "file").touch()
+    first, second, read_only = EndedEpochs(tmp_path), EndedEpochs(tmp_path), EndedEpochs(tmp_path / "file")
+    for memory, epoch in ((first, 2), (second, 10), (first, 9), (read_only, 4), (read_only, 3)):
+        memory.note("roster", "key", epoch)
+    assert [each.read("roster", "key") for each in (first, EndedEpochs(tmp_path), read_only)] == [10, 10, 4]
+    assert (first.read("next roster", "key"), first.read("roster", "other key")) == (0, 0)
+    assert [each.name for each in tmp_path.glob("ended-epochs/*/*")] == ["10"]
