@@ -48,6 +48,7 @@ def shown(committee, certificate):
     question = Question("ab" * 16, tags, (certificate.digest,), keys=names)
     statements = Statements(roster, question, signed_statements(committee, question), {})
     profile = SimpleNamespace(quorum=roster.quorum_of(), roster_of=lambda _: roster)
+    profile.has_ended = profile.note_end = lambda *_: False
     return keys._as_stated(found, statements, profile)[0].state
 
 

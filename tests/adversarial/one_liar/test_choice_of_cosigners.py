@@ -8,6 +8,7 @@ import grpc
 import pytest
 
 from keyquorum.cluster.ledger.own_witness import create_witness, open_witness, parse_log_keys
+from keyquorum_coordinator.ledger.witnessing.round import Round
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
 from keyquorum_core.operators.roster import IndependentWitness
 from keyquorum_runtime.listeners.witness_http import WitnessListener
@@ -97,3 +98,18 @@ async def test_a_false_date_keeps_no_witness_from_deciding(tmp_path, custodians,
         for _ in range(3):
             await made.witnesses.decide()
         assert min(made.witness(name).decided_size for name in honest) > entry.index
+
+
+async def test_a_proof_waits_for_a_quorum_that_fits(tmp_path, monkeypatch):
+    answered = Round.answered
+
+    def slow(self, name, *rest):
+        asyncio.get_running_loop().call_later(0.6 if name == "se-1" else 0, answered, self, name, *rest)
+
+    async with serving(committee_of(tmp_path, NINE, EIGHT_OR_TWO), tmp_path, {}) as cluster:
+        await cluster.release()
+        monkeypatch.setattr(Round, "answered", slow)
+        await cluster.sequencer.append(b"a change", b"change")
+        cluster.witnesses._awaited_proofs += 1
+        async with asyncio.TaskGroup() as tasks:
+            assert await cluster.witnesses._round(tasks, tell=True)

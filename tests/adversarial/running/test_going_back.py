@@ -156,3 +156,10 @@ def test_the_last_ended_epoch_never_falls_and_belongs_to_one_roster(tmp_path):
     assert [each.read("roster", "key") for each in (first, EndedEpochs(tmp_path), read_only)] == [10, 10, 4]
     assert (first.read("next roster", "key"), first.read("roster", "other key")) == (0, 0)
     assert [each.name for each in tmp_path.glob("ended-epochs/*/*")] == ["10"]
+
+
+def test_a_request_does_not_replace_itself(founded):
+    founded.join("owner", "bob")
+    olga, request = founded.inbox("olga"), founded.request("bob")
+    olga.refuse(olga.sign(request.digest, request.words).digest, "too early")
+    assert not olga.item(request.digest).replaces_member

@@ -7,10 +7,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from keyquorum.data.small.source import Source
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import RELEASE
+from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, next_roster, older, scene
 from tests.adversarial.reports.test_false_stored_headers import on_wire
@@ -90,3 +92,47 @@ async def test_a_kept_key_ends_when_a_check_finds_its_epoch_destroyed(scene):
         await erasure
         await fails(Reason.KEY_STATE, cipher.prepare())
         await fails(Reason.KEY_STATE, cipher.encrypt(b"no one could open this"))
+
+
+async def test_a_kept_key_ends_with_the_clients_own_rotation(scene):
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", reuse="1d", **ABOUT)
+        await cipher.encrypt(b"before")
+        assert (await client.key_rotate("key-1")).epoch == 2
+        assert epoch_of(await cipher.encrypt(b"after")) == 2
+
+
+async def test_a_kept_key_ends_with_the_clients_own_destruction(scene):
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", reuse="1d", **ABOUT)
+        await cipher.encrypt(b"before")
+        erasure = asyncio.create_task(client.key_destroy("key-1", 1))
+        while not erasure.done():
+            scene.approve()
+            await asyncio.sleep(0.1)
+        await erasure
+        await fails(Reason.KEY_STATE, cipher.encrypt(b"no one could open this"))
+
+
+async def test_a_later_call_shares_no_delayed_key_of_an_ended_epoch(scene, monkeypatch):
+    ask, held, free = Source._ask, asyncio.Event(), asyncio.Event()
+
+    async def delayed(*arguments, **options):  # the coordinator holds the custodians' answers back
+        answers = await ask(*arguments, **options)
+        held.set()
+        await free.wait()
+        return answers
+
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", reuse="1d", **ABOUT)
+        await cipher.prepare()
+        monkeypatch.setattr(Source, "_ask", delayed)
+        first = asyncio.create_task(cipher.encrypt(b"before"))
+        await held.wait()
+        await scene.run(await scene.plan(Kind.ROTATE))
+        assert (await client.key("key-1")).epoch == 2
+        later = asyncio.create_task(cipher.encrypt(b"after"))
+        await asyncio.sleep(0.1)
+        free.set()
+        await first
+        assert epoch_of(await later) == 2

@@ -377,7 +377,8 @@ class OperatorView:
         if is_pool(request):
             changes = [f"+ {request}: a pool. Its workers get certificates when cluster.yaml gives it `replicas`"]
         # A signature builds on this operator's own proposal, which others may have completed unseen.
-        if str(request) in self.members() or any(str(request) in each.body for each in self.signed(MEMBERS)):
+        lists = [self.members(), *(each.body for each in self.signed(MEMBERS))]
+        if any(each.get(str(request), request.digest) != request.digest for each in lists):
             changes.append(f"- the current {request}, who has other keys")
         if sum(str(each) == str(request) for each in self.register.requests.values()) > 1:
             changes.append("  Several requests have this name. Only the words tell them apart.")

@@ -330,16 +330,30 @@ class Ceremonies:
     async def destroy(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> Ended:
         """Run a destruction, and verify the receipts of all custodians."""
         try:
-            return await self._destroy(plan, progress, order)
+            ended = await self._destroy(plan, progress, order)
         except KeyquorumError as error:
             decided = await self._erasure_decided(plan)
             if decided is not None:
+                await self._note_erasure(plan)
                 raise decided from None
             # The id must not come from the coordinator, which could name a decoy.
             if self._profile.roster.cluster_id and error.reason is not Reason.SIGNATURE_MISSING:
                 cancel = f"To be sure that it never happens, run `keyquorum key cancel {plan.ceremony_id}`."
                 error.next_step = f"{error.next_step.rstrip('.')}. {cancel}" if error.next_step else cancel
             raise
+        await self._note_erasure(plan)
+        return ended
+
+    async def _note_erasure(self, plan: CeremonyPlan) -> None:
+        """End this client's kept keys of an erased epoch. No one could open what they encrypt."""
+        if not self._profile.roster.cluster_id:
+            return
+        # An epoch that was never imported can have a higher number than the newest one, which must stay usable.
+        if self._profile.has_ended(plan.key_id, plan.epoch - 1):
+            self._profile.note_end(plan.key_id, plan.epoch, plan.roster_digest)
+            return
+        with suppress(KeyquorumError):  # the look-up notes what a quorum states
+            await get_key(self._connection, self._profile, plan.key_id, plan.epoch)
 
     async def _erasure_decided(self, plan: CeremonyPlan) -> KeyquorumError | None:
         """The error for a destruction without all receipts, if a quorum states that it is decided all the same."""
@@ -526,6 +540,8 @@ class Ceremonies:
         # The coordinator could keep the complete certificate from the custodians.
         if early is not None and not early.has_confirmed(made.digest):
             await self._require_decided(made)
+        elif early is not None:
+            self._profile.note_end(plan.key_id, plan.epoch - 1, plan.roster_digest)
         message = pb.Key(key_id=plan.key_id, epoch=plan.epoch, state="active", certificate=certificate)
         message.stale.extend(made.absent)
         record = record_of(message, made)

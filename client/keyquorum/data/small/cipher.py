@@ -342,9 +342,13 @@ class AsyncCipher:
             return [kept] * count
         least = self._seen.epoch
         while True:
+            joins = self._renewing is not None
             if self._renewing is None:
                 self._renewing = _shared(self._renew())
             key = await asyncio.shield(self._renewing)
+            # The coordinator could delay an earlier call's request until this client has seen the epoch end.
+            if joins and self._session.pinned.has_ended(self._scope.key_id, key.epoch, from_memory=True):
+                continue
             # Otherwise the request began before a look-up found a rotation.
             if key.epoch >= min(least, self._seen.epoch):
                 return [key] * count

@@ -8,7 +8,7 @@ from keyquorum_core.ledger.notes import NoteSignature
 from keyquorum_core.operators.roster import MAX_COSIGNERS
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["chosen", "in_step"]
+__all__ = ["are_enough", "chosen", "in_step"]
 
 _IN_STEP_SECONDS = 10  # twice this is less than the least `max_cosignature_age`
 
@@ -30,6 +30,12 @@ def chosen(lines: Mapping[str, Sequence[NoteSignature]], quorum: Quorum) -> list
         if 0 < len(fewest) <= MAX_COSIGNERS:
             return list(fewest)
     return kept
+
+
+def are_enough(lines: Mapping[str, Sequence[NoteSignature]], quorum: Quorum) -> bool:
+    """Whether a round need not wait for more: those whose times agree include a quorum that fits into one note."""
+    agreeing = {name: lines[name] for name in in_step(lines, quorum)}
+    return quorum.is_qualified(agreeing) and len(chosen(agreeing, quorum)) <= MAX_COSIGNERS
 
 
 def _out_of_step(lines: Mapping[str, Sequence[NoteSignature]], quorum: Quorum) -> dict[str, int]:

@@ -31,7 +31,7 @@ from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
-from keyquorum_coordinator.ledger.witnessing.cosigners import chosen, in_step
+from keyquorum_coordinator.ledger.witnessing.cosigners import are_enough, chosen, in_step
 from keyquorum_coordinator.ledger.witnessing.round import Round
 from keyquorum_coordinator.ledger.witnessing.spares import Held, Spares
 from keyquorum_coordinator.ledger.witnessing.updates import Update, Updates
@@ -344,7 +344,7 @@ class Witnesses:
         trust = self._fanout.roster.log_trust()
         if trust is None:
             return False
-        decides, is_qualified = trust.decides, self._fanout.quorum.is_qualified
+        decides, quorum = trust.decides, self._fanout.quorum
         target, asked = await self._tell(cosign=True)
         lines: dict[str, tuple[NoteSignature, ...]] = {}
         looked_at: set[str] = set()
@@ -355,7 +355,7 @@ class Witnesses:
                 if name not in looked_at:
                     looked_at.add(name)
                     lines.update(self._verified(target, {name: asked.lines[name]}))
-                if decides(agreeing := in_step(lines, self._fanout.quorum)) and is_qualified(agreeing):
+                if decides(in_step(lines, quorum)) and are_enough(lines, quorum):
                     return True
             return False
 
@@ -468,7 +468,7 @@ class Witnesses:
                 return whole.result()
             if self._awaited_proofs and not asked.done.is_set():
                 lines = self._verified(target, asked.lines)
-                if self._fanout.quorum.is_qualified(in_step(lines, self._fanout.quorum)):
+                if are_enough(lines, self._fanout.quorum):
                     self._cosigned_last = set(lines)
                     await self._publish(target, lines)
                     return True
