@@ -29,9 +29,12 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.notices import Notices
 from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.storage.database import Database, JobRow, KeyRow, StaleRow
+from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, failure
+from keyquorum_core.legacy.signed_notices import lost_keepers
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks
@@ -71,6 +74,7 @@ class Tending:
         self.notices = Notices(database, fanout)
         self._kept: set[tuple[str, int]] = set()
         """Epochs that are kept because owners depend on them. Each was logged."""
+        self._left_to_operators: set[tuple[str, int]] = set()
         self._vouching = Vouching(fanout, self._now)
         self._learning = Learning(database, fanout, ceremonies, self._now, self._attempt)
         self._wake = asyncio.Event()
@@ -179,8 +183,20 @@ class Tending:
         )
         if await self._database.read(lambda session: session.scalars(running.limit(1)).first()) is not None:
             return
-        if policy.canary or not await self._needed(epoch):
+        if policy.canary or not (await self._needed(epoch) or await self._may_lack_notices(epoch)):
             await self._order(epoch, Kind.DESTROY, epoch.epoch)
+
+    async def _may_lack_notices(self, epoch: KeyEpoch) -> bool:
+        """Whether registrations from before the upgrade may be lost. Custodians would refuse the erasure then."""
+        roster, where = self._fanout.roster, (epoch.key_id, epoch.epoch)
+        if where not in self._left_to_operators:
+            made_under = (await self._certified(epoch)).plan.roster_digest
+            stored = await self._database.read(lambda session: older_rosters(session, roster, made_under))
+            earlier = {each.digest: each for each in map(peek_roster, stored)}
+            if gone := lost_keepers(roster, made_under, earlier.get):
+                self._left_to_operators.add(where)
+                _log.warning("key.not_erased", key=epoch.key_id, epoch=epoch.epoch, notices_lost_at=gone)
+        return where in self._left_to_operators
 
     async def _needed(self, epoch: KeyEpoch) -> bool:
         """Whether owners depend on the epoch. Custodians would refuse to destroy it then."""

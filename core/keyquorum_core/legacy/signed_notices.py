@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
@@ -16,11 +16,13 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.data_notice import DataNotice
+from keyquorum_core.operators.roster import Roster
 
 __all__ = [
     "NOTICE_RECEIPT_TYPE",
     "NOTICE_TYPE",
     "NoticeReceipt",
+    "lost_keepers",
     "open_receipts",
     "read_notice",
     "sign_notice",
@@ -74,3 +76,19 @@ def open_receipts(
         except KeyquorumError:
             continue
     return tuple(found)
+
+
+def lost_keepers(present: Roster, made_under: str, earlier: Callable[[str], Roster | None]) -> list[str]:
+    """The custodians that may have taken such notices for an epoch, and have since left or got a new identity.
+
+    The notices are in no ledger and no backup, and after the upgrade no one can send them again. ``made_under`` is the
+    digest of the epoch's roster, and ``earlier`` finds a roster by its digest."""
+    first = earlier(made_under) if present.cluster_id else None
+    if first is None or first.cluster_id:
+        return []
+    keepers, roster = list(first.custodians), earlier(present.previous)
+    while roster is not None and roster.version > first.version:
+        keepers += () if roster.cluster_id else roster.custodians
+        roster = earlier(roster.previous)
+    remaining = [each.identity for each in present.custodians]
+    return sorted({each.id for each in keepers if each.identity not in remaining})

@@ -64,8 +64,8 @@ NOT_BACKED_UP: Final = frozenset({
     "ledger_reading", "grant_runs", "changes", "change_contents", "change_topics", "accepted_logs", "kept_changes",
 })  # fmt: skip
 """Tables that are deliberately not in backups. The contents of ``signed_epochs`` follow from the records of ceremonies
-and epochs. The coordinator sends ``data_notices`` again. A restored custodian refuses all earlier grants, and
-reads the ledger again."""
+and epochs. A restored custodian refuses all earlier grants, and reads the ledger again. After the upgrade, it gets
+back only those ``data_notices`` that the ledger has."""
 
 _RELEASES: Final = 256  # releases to read at a time
 _MAX_FILE: Final = 16 << 20

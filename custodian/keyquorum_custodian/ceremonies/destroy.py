@@ -32,7 +32,9 @@ from keyquorum_core.ceremony.states import State, Step
 from keyquorum_core.changes.epochs import Erasure, Span, epoch_topic, erasure_of, key_topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_epoch
+from keyquorum_core.legacy.signed_notices import lost_keepers
 from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.ceremonies.context import CeremonySeat, wrong_state
 from keyquorum_custodian.keys.epochs import load_epoch
 from keyquorum_custodian.keystore.records import DESTROYED, CeremonyRow, EpochRow
@@ -72,6 +74,23 @@ class Destroying:
             check_order(plan, before, seat.now(), activated_at=before.created_at, retired_at=self._retired_at(row))
             if not before.policy.canary:
                 self._check_unneeded(plan)
+                self._require_notices_remain(plan, before)
+
+    def _require_notices_remain(self, plan: CeremonyPlan, certified: CeremonyPlan) -> None:
+        def earlier(digest: str) -> Roster | None:
+            payload = self._seat.keystore.roster_payload(digest)
+            return None if payload is None else Roster.parse(payload)
+
+        gone = lost_keepers(self._seat.roster, certified.roster_digest, earlier)
+        # One of them could be the only honest custodian that has confirmed a registration.
+        if gone and plan.ordered_by is OrderedBy.POLICY:
+            raise StateError(
+                Reason.STATE,
+                f"registrations under key {plan.key_id} epoch {plan.epoch} from before the upgrade may be lost",
+                expected="the same custodians as then, or an operator's order",
+                actual=f"left, or with new keys: {', '.join(gone)}",
+                next_step="Ask the owners to rewrap their files. Then operators run `keyquorum key destroy`.",
+            )
 
     def _require_past(self, plan: CeremonyPlan) -> None:
         """For an epoch that this custodian lacks, a plan without signatures needs a later epoch of the key."""

@@ -13,12 +13,18 @@ from keyquorum_runtime.timestamps import LAST_SECOND, utc
 __all__ = ["erasure_findings", "erasure_warning"]
 
 _SOON: Final = 7 * 86400
+_LATE: Final = 86400
 _NAMED: Final = 5
 
 
 def erasure_warning(due: int, dependents: Sequence[Dependent], now: int) -> str:
     """The warning about a retired epoch that its key's policy keeps until ``due``. It says who must act."""
     date = f"{utc(min(due, LAST_SECOND))} UTC"
+    if not dependents and now > due + _LATE:
+        return (
+            f"was not erased on {date}. A job may use it, a custodian may be away, or registrations from release 0.2"
+            " may be lost. Owners run `keyquorum data rewrap`, and operators decide with `keyquorum key destroy`"
+        )
     if not dependents:
         return f"is erased from {date} on. Files under it are lost unless owners run `keyquorum data rewrap` first"
     needs = "; ".join(map(str, dependents[:_NAMED]))
@@ -41,14 +47,15 @@ def erasure_findings(retired: Sequence[KeyHealth], dependents: Iterable[Dependen
     needs: dict[tuple[str, int], list[Dependent]] = {}
     for each in dependents:
         needs.setdefault((each.key_id, each.epoch), []).append(each)
-    announced: set[str] = set()
+    announced: set[tuple[str, bool]] = set()
     for key in sorted(retired, key=lambda key: (key.key_id, key.epoch)):
         if key.record is None:
             continue
         due = key.retired_at + key.record.policy.retain_seconds
         needed = needs.get((key.key_id, key.epoch), [])
         if not needed:
-            if due > now + _SOON or key.key_id in announced:
+            kind = key.key_id, now > due + _LATE  # an overdue erasure must not hide the next one
+            if due > now + _SOON or kind in announced:
                 continue
-            announced.add(key.key_id)
+            announced.add(kind)
         yield Finding(False, f"{key.key_id} epoch {key.epoch}", erasure_warning(due, needed, now))

@@ -1,0 +1,111 @@
+"""A registration from before the upgrade keeps its epoch, also when restores have lost it."""
+
+from contextlib import suppress
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.admin.status.erasures import erasure_findings
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.plan import OrderedBy
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.crypto.signing import Identity, merge
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.job.data_notice import REGISTER, DataNotice
+from keyquorum_core.legacy.signed_notices import sign_notice
+from tests.adversarial.custodians.test_old_backups_and_disks import offers
+from tests.adversarial.promises.test_keys_as_stated import older, scene
+from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.scenes.promises import open_committee
+from tests.support.scenes.restoring import all_say, wreck_and_restore
+from tests.support.scenes.transitions import approve, asked, serving, vouch
+
+__all__ = ["older", "scene"]
+DAY = 86400
+
+
+def restore(committee, name):
+    """From a backup that is made now."""
+    wreck_and_restore(committee, name)
+    committee.ledger.enter(committee.roster_envelope)
+    node = committee.open_all()[name]
+    show(committee)
+    approve(node, "restore")
+    nonce, _ = node.restoration.challenge()
+    node.restoration.vouch(nonce, all_say(committee, name, nonce))
+    for _ in range(2):
+        for each in committee.nodes.values():
+            if asked(each, "lost-custodian"):
+                approve(each, "lost-custodian")
+        vouch(committee)
+        enter(committee, *offers(committee))
+    assert serving(committee) == set(committee.ids)
+
+
+def upgrade_and_rotate(committee):
+    let_ledger_decide(committee)
+    enter(committee, *offers(committee))
+    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+    committee.clock.now += 31 * DAY
+    show(committee)
+
+
+def scheduled(committee):
+    return Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY)
+
+
+def after_the_schedule(committee):
+    with suppress(KeyquorumError):
+        enter(committee, merge(list(scheduled(committee).propose().consents.values())))
+    vouch(committee)
+    return {node.keystore.epoch("key-1", 1).state for node in committee.nodes.values()}
+
+
+@pytest.mark.parametrize("holders", [1, 3], ids=["one restore and a false receipt", "three restores"])
+def test_a_registration_from_before_the_upgrade_outlasts_restores(tmp_path, holders):
+    """With one holder, the quorum's second receipt is that of a liar, and the third custodian is not asked."""
+    with open_committee(tmp_path) as (committee, clock):
+        notice = DataNotice("demo", "key-1", 1, "alice", clock.now * 1000, REGISTER, ("ab" * 32,))
+        signed, names = sign_notice(notice, committee.owner.identity), committee.ids[:holders]
+        for name in names:
+            committee.nodes[name].data_notices.keep(signed)
+        upgrade_and_rotate(committee)
+        refused(Reason.STATE, scheduled(committee).propose)
+        for name in names:
+            restore(committee, name)
+            with suppress(KeyquorumError):  # an honest coordinator may send it again
+                committee.nodes[name].data_notices.keep(signed)
+        assert after_the_schedule(committee) == {"retired"}
+        assert "may be lost" in str(refused(Reason.STATE, scheduled(committee).propose))
+
+
+def test_the_schedule_erases_an_older_epoch_that_no_one_needs(tmp_path):
+    with open_committee(tmp_path) as (committee, _):
+        upgrade_and_rotate(committee)
+        assert after_the_schedule(committee) == {"destroyed"}
+
+
+async def test_the_coordinator_leaves_such_an_epoch_to_the_operators(scene, monkeypatch):
+    await scene.run(await scene.plan(Kind.ROTATE))
+    server = scene.running.server
+    tending, roster = server.tending, server.fanout.roster
+    retired = replace(await server.ceremonies.key("key-1", 1), retired_at=1)
+    monkeypatch.setattr(tending, "_order", AsyncMock())
+    await tending._retire(retired)
+    assert tending._order.await_count == 1
+    restored = replace(roster.custodians[0], identity=Identity.generate().public)
+    later = replace(roster, custodians=(restored, *roster.custodians[1:]))
+    monkeypatch.setattr(tending, "_fanout", SimpleNamespace(roster=later))
+    await tending._retire(retired)
+    assert tending._order.await_count == 1
+
+
+def test_the_status_shows_an_overdue_erasure_beside_the_next_one():
+    record = SimpleNamespace(policy=KeyPolicy(retain_seconds=30 * DAY))
+    retired = [SimpleNamespace(key_id="k", epoch=day, retired_at=day * DAY, record=record) for day in (1, 2, 12, 13)]
+    late, soon = map(str, erasure_findings(retired, (), 40 * DAY))
+    assert "was not erased on 1970-02-01" in late
+    assert "is erased from 1970-02-12" in soon
