@@ -247,8 +247,15 @@ class Changes:
         """The time by which a quorum had said that a roster with this log is decided. 0 if none has."""
         for leaf, roster in self._rosters_of_log():
             tags = {each.id: self.word(leaf, each.identity).topic.tag for each in roster.custodians}
-            words = {name: self.at(tag, MAX_INTEGER) for name, tag in tags.items()}
-            dates = {name: peek_bulletin(word.content).issued_at for name, word in words.items() if word is not None}
+            following, dates = self.after(ROSTER.tag, leaf.index), dict[str, int]()
+            for name, tag in tags.items():
+                # Only the first word counts. A later thief of the custodian's keys could give it another date.
+                if (word := self.after(tag, leaf.index)) is None:
+                    continue
+                # Under a later roster, a whole quorum of this one can be corrupt.
+                if following is not None and word.index > following.index:  # check
+                    continue
+                dates[name] = peek_bulletin(word.content).issued_at
             for date in sorted(dates.values()):
                 # Fewer than a quorum could all give an early date.
                 if roster.quorum_of().is_qualified({name for name in dates if dates[name] <= date}):  # check

@@ -125,7 +125,7 @@ class Kept:
                 for change in (each for each, _ in kept if each not in still and _kind(each) != owners.Notice.KIND):
                     self._keystore.change("DELETE FROM kept_changes WHERE tag = ? AND digest = ?", tag, change.digest)
             lookups: list[tuple[str, int | str]] = [(_LAST_OF_TOPICS, index) for index, _ in self.lost()]
-            # Without a lost change, another one can be valid but set fewer marks, like the last word for a transfer.
+            # If a change is lost, another one can be valid but set fewer marks, like the last word for a transfer.
             if lookups:
                 lookups.append((_ABSENT_MARKS, self._changes.log))
             for tag, notice in self._overtaken(earlier):

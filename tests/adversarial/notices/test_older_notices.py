@@ -109,3 +109,12 @@ def test_the_status_shows_an_overdue_erasure_beside_the_next_one():
     late, soon = map(str, erasure_findings(retired, (), 40 * DAY))
     assert "was not erased on 1970-02-01" in late
     assert "is erased from 1970-02-12" in soon
+
+
+def test_operators_erase_an_epoch_whose_registrations_may_be_lost(tmp_path):
+    with open_committee(tmp_path) as (committee, _):
+        upgrade_and_rotate(committee)
+        restore(committee, committee.ids[0])
+        enter(committee, merge(list(Destroy(committee, "key-1", 1).approve().propose().consents.values())))
+        vouch(committee)
+        assert {node.keystore.epoch("key-1", 1).state for node in committee.nodes.values()} == {"destroyed"}

@@ -22,8 +22,9 @@ def erasure_warning(due: int, dependents: Sequence[Dependent], now: int) -> str:
     date = f"{utc(min(due, LAST_SECOND))} UTC"
     if not dependents and now > due + _LATE:
         return (
-            f"was not erased on {date}. A job may use it, a custodian may be away, or registrations from release 0.2"
-            " may be lost. Owners run `keyquorum data rewrap`, and operators decide with `keyquorum key destroy`"
+            f"was not erased on {date}, but can be at any time. Files under it are lost unless owners run"
+            " `keyquorum data rewrap` first. If it stays although no job uses it and all custodians serve, operators"
+            " decide with `keyquorum key destroy`"
         )
     if not dependents:
         return f"is erased from {date} on. Files under it are lost unless owners run `keyquorum data rewrap` first"

@@ -1,0 +1,55 @@
+"""Custodians that were a quorum of an earlier roster try to move the date of a continuation."""
+
+from contextlib import closing
+
+import pytest
+
+from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import Reason
+from tests.adversarial.owners.test_counted_runs import run_of
+from tests.support.data_sets import SECRET, sealing_key_of
+from tests.support.scenes.changes import enter, show
+from tests.support.scenes.transfers import Scene
+from tests.support.scenes.transitions import continue_log, enter_offers, next_roster, vouch
+
+
+def run(scene, grant, header, names):
+    """What these custodians say to one more run."""
+    scene.passes(0)
+    request, outcomes = scene.request(header, grant, scene.job(header, key_id=header.key_id)), set()
+    scene.committee.ledger.append(run_of(request).to_bytes())
+    show(scene.committee)
+    for name in names:
+        scene.node = scene.committee.nodes[name]
+        outcomes.add(scene.outcome(request))
+    return outcomes
+
+
+@pytest.mark.parametrize("honest_words", ["entered", "withheld"])
+def test_an_earlier_quorum_cannot_bring_back_spent_runs(tmp_path, honest_words):
+    scene = Scene(tmp_path)
+    with closing(scene.committee) as committee:
+        honest, *corrupt = committee.ids
+        grant = scene.listed(runs=1, issued_at=committee.clock.now)
+        assert run(scene, grant, scene.header, [honest]) == {"ok"}
+
+        committee.clock.now += 10  # a roster is a minute old when it is installed, so it is older than the grant
+        continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
+        assert not vouch(committee)
+        continued, continued_at = committee.nodes[honest].changes.newest(ROSTER), committee.clock.now
+        if honest_words == "entered":
+            enter_offers(committee, *committee.ids)
+        next_roster(committee, add=("de-1", "DE"), rule={"at_least": 3})
+        vouch(committee)
+        next_roster(committee, add=("se-1", "SE"), rule={"at_least": 3})
+        vouch(committee)
+        scene.generate("key-3")
+        to = sealing_key_of(committee, "key-3")
+        rewrapped = make_header(scene.header.description, SECRET, to, scene.hospital.identity)
+        assert committee.nodes[honest].reader.since == continued_at
+
+        for node in map(committee.nodes.get, corrupt):
+            word = node.changes.word(continued, node.identity.public)
+            enter(committee, word.sign(node.identity, committee.roster, 1))
+        assert run(scene, grant, rewrapped, [honest]) == {Reason.GRANT}
