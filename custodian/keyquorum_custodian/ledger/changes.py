@@ -245,6 +245,7 @@ class Changes:
 
     def log_confirmed_at(self) -> int:
         """The time by which a quorum had said that a roster with this log is decided. 0 if none has."""
+        confirmed = list[int]()
         for leaf, roster in self._rosters_of_log():
             tags = {each.id: self.word(leaf, each.identity).topic.tag for each in roster.custodians}
             following, dates = self.after(ROSTER.tag, leaf.index), dict[str, int]()
@@ -259,8 +260,9 @@ class Changes:
             for date in sorted(dates.values()):
                 # Fewer than a quorum could all give an early date.
                 if roster.quorum_of().is_qualified({name for name in dates if dates[name] <= date}):  # check
-                    return date
-        return 0
+                    confirmed.append(date)
+        # While an honest word is missing, one liar can put a roster's date far into the future.
+        return min(confirmed, default=0)
 
     def _rosters_of_log(self) -> list[tuple[InForce, Roster]]:
         """The last rosters that all name the same log, in order."""

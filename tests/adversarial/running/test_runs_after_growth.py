@@ -1,4 +1,4 @@
-"""Custodians that were a quorum of an earlier roster try to move the date of a continuation."""
+"""A liar, or a quorum of an earlier roster, tries to move the date of a continuation."""
 
 from contextlib import closing
 
@@ -7,6 +7,8 @@ import pytest
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
+from tests.adversarial.custodians.test_old_backups_and_disks import offers
+from tests.adversarial.notices.test_older_notices import restore
 from tests.adversarial.owners.test_counted_runs import run_of
 from tests.support.data_sets import SECRET, sealing_key_of
 from tests.support.scenes.changes import enter, show
@@ -53,3 +55,40 @@ def test_an_earlier_quorum_cannot_bring_back_spent_runs(tmp_path, honest_words):
             word = node.changes.word(continued, node.identity.public)
             enter(committee, word.sign(node.identity, committee.roster, 1))
         assert run(scene, grant, rewrapped, [honest]) == {Reason.GRANT}
+
+
+def continued(committee):
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
+    assert not vouch(committee)
+
+
+def renewed(committee):
+    next_roster(committee)
+    assert not vouch(committee)
+
+
+def word(committee, name, date):
+    node = committee.nodes[name]
+    return node.changes.word(node.changes.newest(ROSTER), node.identity.public).sign(
+        node.identity, committee.roster, date
+    )
+
+
+@pytest.mark.parametrize("late_word", ["entered", "lost"])
+def test_one_false_date_ends_no_later_grant_at_a_restored_custodian(tmp_path, late_word):
+    scene = Scene(tmp_path)
+    with closing(scene.committee) as committee:
+        first, slow, liar = committee.ids
+        enter(committee, *offers(committee))
+        continued(committee)
+        now = committee.clock.now
+        late = word(committee, slow, now)
+        enter(committee, word(committee, first, now), word(committee, liar, now + 365 * 86400))
+        renewed(committee)
+        enter(committee, *([late] if late_word == "entered" else []), *offers(committee))
+        scene.passes(100)
+        grant = scene.listed(runs=2, issued_at=committee.clock.now)
+        assert run(scene, grant, scene.header, [first]) == {"ok"}
+        scene.passes(100)
+        restore(committee, first)
+        assert run(scene, grant, scene.header, [first]) == {"ok"}
