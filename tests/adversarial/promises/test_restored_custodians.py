@@ -250,6 +250,7 @@ def test_a_liar_takes_no_epoch_of_the_ledger_from_a_restored_custodian(tmp_path,
 @pytest.mark.parametrize("ledger", [False, True])
 def test_a_liar_has_no_epoch_erased_before_its_retention_is_over(tmp_path, ledger):
     """The epoch is from before the upgrade, so both honest custodians take the liar's word that it is retired."""
+    lost = "from before the upgrade may be lost"
     with open_committee(tmp_path) as (committee, clock):
         if ledger:
             let_ledger_decide(committee)
@@ -260,15 +261,18 @@ def test_a_liar_has_no_epoch_erased_before_its_retention_is_over(tmp_path, ledge
         return_among_liars(committee, ME, no_1=every_epoch("retired", 1))
         return_among_liars(committee, "is-1")
         for name in (ME, "is-1"):
-            refused(Reason.STATE, erasure().propose_one, name)
+            assert lost not in str(refused(Reason.STATE, erasure().propose_one, name))
         clock.now += 31 * transitions.DAY
         if ledger:
             transitions.vouch(committee)
         rotate(committee, kind=Kind.GENERATE)
         for name in (ME, "is-1"):
-            refused(Reason.STATE, erasure().propose_one, name)
+            assert lost not in str(refused(Reason.STATE, erasure().propose_one, name))
         clock.now += 31 * transitions.DAY
-        erasure().propose()
+        if ledger:  # only the last check still refuses
+            assert lost in str(refused(Reason.STATE, erasure().propose))
+        else:
+            erasure().propose()
 
 
 def test_testimony_still_counts_for_an_epoch_whose_erasure_a_new_log_could_lack(tmp_path):
