@@ -50,6 +50,16 @@ async def approved(scene, call):
     return task.result()
 
 
+async def learn(scene):
+    """A search finds nothing while custodians are slow or disagree. The next one would come after a minute."""
+    server = scene.running.server
+    async with asyncio.timeout(60):
+        while ("bird", 1) not in {(each.key_id, each.epoch) for each in await server.ceremonies.keys()}:
+            server.tending._learning._next_search = 0
+            server.tending._pauses.clear()
+            await server.tending.look()
+
+
 async def states(client):
     return [(each.epoch, each.state) for each in await client.key_epochs("bird")]
 
@@ -60,7 +70,7 @@ async def test_the_keys_are_listed_again_and_operators_mend_the_key(scene, renew
     await forget(scene)
     async with connect(scene) as client:
         await fails(Reason.NO_QUORUM, client.keys())
-        await scene.running.server.tending.look()
+        await learn(scene)
         assert [each.key_id for each in await client.keys()] == ["bird", "key-1"]
         if renew:
             await approved(scene, client.key_rotate("bird", renew=True))
@@ -80,7 +90,7 @@ async def test_an_earlier_epoch_is_learned_without_a_valid_stored_certificate(sc
     false = sign_many([Identity.generate()], CERTIFICATE_TYPE, peek_certificate(real.certificate).to_payload())
     damage = delete(ChangeRow) if copy == "missing" else update(ChangeRow).values(content=false)
     await execute(scene, damage.filter_by(digest=real.certificate_sha256))
-    await server.tending.look()
+    await learn(scene)
     async with connect(scene) as client:
         assert await states(client) == [(2, "active"), (1, "retired")]
 

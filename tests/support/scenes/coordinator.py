@@ -257,7 +257,7 @@ class Running:
             create_database(config.path(config.database))
         server = CoordinatorServer(config, load_trust(config, int(time.time())), **options)
         await server.start()
-        await server.fanout.ready()
+        await server.fanout.ready(60)  # a busy machine can stall this process for seconds
         with contextlib.suppress(TimeoutError):  # without custodians, it writes nothing
             async with asyncio.timeout(1):
                 await server.sequencer.writable()
