@@ -64,8 +64,9 @@ def pytest_xdist_make_scheduler(config, log):
     return ByCluster(config, log) if config.getvalue("dist") == "loadfile" else None
 
 
-def pytest_collection_finish() -> None:
-    """Freeze the collected tests. They live until the end, so the garbage collector need not scan them again."""
+@pytest.fixture(autouse=True, scope="module")
+def _short_collections() -> None:
+    """Freeze what earlier modules have left. A scan of all of it would stop servers for longer than their timeouts."""
     gc.collect()
     gc.freeze()
 
