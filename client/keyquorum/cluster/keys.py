@@ -361,7 +361,7 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
         is_newest = quorum_says(lambda each: each.keys.get(found.key_id) in ("", claimed.held))
     tag, key_tag = epoch_topic(found.key_id, found.epoch).tag, key_topic(found.key_id).tag
     erased = quorum_says(lambda each: _has_erased(each.topic(tag)))
-    if is_newest and (erased or entered):
+    if is_newest and (erased or entered or imported):
         profile.note_end(found.key_id, found.epoch if erased else found.epoch - 1, statements.roster)
     # The ledger does not know of erasures from before its say. The coordinator could invent one, to keep stolen seeds.
     if erased or (found.state == "destroyed" and _is_gone(claimed, statements, profile.quorum)):

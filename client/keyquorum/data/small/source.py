@@ -43,7 +43,10 @@ _Error = TypeVar("_Error", bound=KeyquorumError)
 
 @dataclass
 class Seen:
-    """The newest epoch of a key that a look-up has found, also if it cannot be used yet."""
+    """The newest epoch of a key that a look-up has found, also if it cannot be used yet.
+
+    Unlike the profile's ended epochs, it needs no statements, so it also works under a roster without a cluster id.
+    """
 
     epoch: int = 0
     roster: int = 0
