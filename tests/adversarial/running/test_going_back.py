@@ -65,6 +65,9 @@ async def test_false_histories_do_not_keep_a_client_at_a_retired_epoch(five, mon
         assert [epoch_of(each) for each in made if isinstance(each, bytes)] == []
         async with connect(five) as later:
             await fails(Reason.EPOCH, later.key("key-2"))
+            status = await later.status()
+            assert [key.verified for key in status.keys if (key.key_id, key.epoch) == ("key-2", 1)] == [False]
+            assert [each.about for each in status.findings if "out of date" in each.text] == ["key-2 epoch 1"]
         await fails(Reason.EPOCH, client.data_key("key-2", **ABOUT))
 
 

@@ -16,7 +16,7 @@ from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.ends import calendar_of
 from keyquorum.admin.status.findings import Finding, find, outlook_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
-from keyquorum.admin.status.keys import import_is_due, unconfirmed_older
+from keyquorum.admin.status.keys import import_is_due, known_to_have_ended, unconfirmed_older
 from keyquorum.admin.status.prospects import Judged, ask, judge, prospect_findings
 from keyquorum.admin.status.stated import Stated
 from keyquorum.admin.status.verified import VerifiedEpochs
@@ -218,10 +218,11 @@ async def cluster_status(
         older = tuple(sorted({key.key_id for key in keys if (key.key_id, key.epoch) in doubted and not key.canary}))
     elif stated is not None:  # the coordinator can invent an outage
         doubted = await unconfirmed_older(None, profile, keys)
-    # A liar and the custodians that missed a rotation before the upgrade could list its predecessor as active.
-    if doubted:
+    # Liars and the custodians that missed a rotation could list its predecessor as active.
+    ended = {} if stated is None else await asyncio.to_thread(known_to_have_ended, profile, keys)
+    if doubted := doubted | ended.keys():
         keys = tuple(replace(key, verified=False) if (key.key_id, key.epoch) in doubted else key for key in keys)
-    of_keys = last.findings
+    of_keys = (*last.findings, *ended.values())
     # A coordinator that names no keys, and passes on no statements, must not look healthy.
     if stated is not None and not reachable:
         of_keys = (Finding(True, "custodians", "no quorum has signed that it serves"), *of_keys)

@@ -28,7 +28,7 @@ from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["KeysStatus", "import_is_due", "unconfirmed_older"]
+__all__ = ["KeysStatus", "import_is_due", "known_to_have_ended", "unconfirmed_older"]
 
 _SETTLING = 30  # seconds, for the end of a ceremony and for differences between clocks
 _MAX_FETCHED = 100  # epochs; if no quorum answers, the status must not verify every certificate
@@ -160,6 +160,16 @@ def _not_fetched(wanted: Sequence[str], claimed: Iterable[tuple[str, int]]) -> d
         else:
             left[key_id] = StateError(Reason.NO_QUORUM, "its certificate was not fetched, because no quorum answers")
     return left
+
+
+def known_to_have_ended(profile: Profile, keys: Sequence[KeyHealth]) -> dict[tuple[str, int], Finding]:
+    """A warning for each epoch that is listed as active, although this profile has verified its end."""
+    text = "this status is out of date: a quorum has already stated that the epoch is retired or erased"
+    return {
+        (key.key_id, key.epoch): Finding(False, f"{key.key_id} epoch {key.epoch}", text)
+        for key in keys
+        if key.active and key.record and profile.has_ended(key.key_id, key.epoch)
+    }
 
 
 async def unconfirmed_older(
