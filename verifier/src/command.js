@@ -76,6 +76,7 @@ const COMMANDS = {
     const ledger = ledgerIn(folder, reader);
     const found = verifier.verifyChanges(ledger, reader.roster, (digest) => read(join(contents, `${digest}.json`)));
     const rows = [...checkpointRows(ledger.checkpoint), ...found.changes.map(changeRow), ["history", found.history]];
+    if (found.rosterRevoked) rows.push(["WARNING", "REVOKED ROSTER: its operators no longer trust it"]);
     return [{ checkpoint: ledger.checkpoint, ...found }, rows];
   },
   proof({ roster, times }, file) {

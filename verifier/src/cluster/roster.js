@@ -105,6 +105,12 @@ export function openSuccessor(envelope, current) {
   need((next.fields.first_roster ?? "") === current.clusterId, "ROSTER", "the roster names another first roster");
   need(next.clusterId || !current.clusterId, "ROSTER", "the roster permits older releases again");
 
+  const people = [...anyOf(next.operators, current.operators).values()];
+  need(people.length <= 64, "ROSTER", "the two rosters have more than 64 operators together");
+  // One operator must not count as two.
+  const halves = people.flatMap((each) => [sha256(each.ed25519), sha256(each.mlDsa)]);
+  need(new Set(halves).size === halves.length, "ROSTER", "an old and a new operator share one of their keys");
+
   const signed = signers(envelope, anyOf(next.operators, current.operators, current.custodians), 1);
   const operatorsSigned = (roster) => among(roster.operators, signed).length >= roster.fields.operator_threshold;
   need(operatorsSigned(next), "SIGNATURE_MISSING", "too few of the roster's own operators have signed");

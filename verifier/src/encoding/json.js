@@ -18,11 +18,20 @@ export function strictJson(bytes, limit) {
   return value;
 }
 
+/** The place after a string's last quote. Millions of escapes would exhaust the stack of a regular expression. */
+function endOfString(text, start) {
+  let at = start + 1;
+  while (text[at] !== '"') at += text[at] === "\\" ? 2 : 1;
+  return at + 1;
+}
+
 /** Finds what JSON.parse hides. The text is known to be JSON. */
 function checkTokens(text) {
   const open = [];
   let string = "";
-  for (const [token] of text.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|-?[0-9][0-9.eE+-]*|[[\]{}:]/g)) {
+  const tokens = /-?[0-9][0-9.eE+-]*|["[\]{}:]/g;
+  for (let found; (found = tokens.exec(text)); ) {
+    const [token] = found;
     if (token === "{" || token === "[") {
       open.push(new Set());
       need(open.length <= MAX_DEPTH, "MALFORMED", "a document is nested too deeply");
@@ -32,8 +41,9 @@ function checkTokens(text) {
       // Two readers could take different ones.
       need(!open.at(-1).has(string), "MALFORMED", "a member occurs twice");
       open.at(-1).add(string);
-    } else if (token.startsWith('"')) {
-      string = JSON.parse(token);
+    } else if (token === '"') {
+      tokens.lastIndex = endOfString(text, found.index);
+      string = JSON.parse(text.slice(found.index, tokens.lastIndex));
       need(string.isWellFormed(), "MALFORMED", "a text has a lone surrogate");
     } else {
       need(/^-?[0-9]+$/.test(token), "MALFORMED", "a number is not an integer");

@@ -33,5 +33,6 @@ export function verifyChanges(ledger, roster, content) {
   });
   // The custodians of a replaced roster may be corrupt by now, so their cosignatures prove nothing.
   need(chain.state.roster?.digest === roster.digest, "ROSTER", "the given roster is not the ledger's newest one");
-  return { clusterId: roster.clusterId, history: chain.history, changes };
+  const rosterRevoked = chain.state.isRevoked(roster.digest, "roster");
+  return { clusterId: roster.clusterId, history: chain.history, changes, rosterRevoked };
 }
