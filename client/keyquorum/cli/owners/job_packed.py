@@ -130,7 +130,7 @@ def unpack(
     from keyquorum.jobs.outcomes.results import JobFailedError
     from keyquorum.jobs.packed import packing as packed
 
-    key, key_file = offline(to, identity, operators, profile)
+    key, key_file = offline(to, identity, operators, profile, new_data=False)
     owner = unlock(key_file, "owner", None, output.passphrase_source(passphrase_file))
     with bars() as report, asyncio.run(packed.unpack(job, result, key.roster, owner, report, job_key)) as found:
         saved = [str(each) for each in found.save(out)]

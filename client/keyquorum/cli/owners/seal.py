@@ -59,7 +59,13 @@ def export(
 
 
 def offline(
-    to: Path, identity: Path | None, operators: str | None, profile: Path | None, team: Path | None = None
+    to: Path,
+    identity: Path | None,
+    operators: str | None,
+    profile: Path | None,
+    team: Path | None = None,
+    *,
+    new_data: bool = True,
 ) -> tuple[SealingKey, Path]:
     """The verified sealing key and the owner's key file. A profile supplies what the options leave out."""
     from keyquorum.cluster.profile import load_profile
@@ -91,6 +97,12 @@ def offline(
         output.note(
             f"warning: that fingerprint is of roster {key.roster.version}, and your profile has roster"
             f" {loaded.roster.version}. Leave it out, so that no replaced key counts"
+        )
+    # A file stays valid after a rotation, and after an erasure that operators have ordered.
+    if new_data and loaded and loaded.cluster == key.roster.cluster and loaded.has_ended(key.key_id, key.epoch):
+        output.note(
+            f"warning: epoch {key.epoch} of key {key.key_id} is retired or destroyed, so the output may never open."
+            f" Get a new file: keyquorum key export {key.key_id} --out FILE"
         )
     warn_if_unconfirmed(key)
     return key, identity

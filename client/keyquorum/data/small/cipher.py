@@ -6,7 +6,7 @@ import asyncio
 import os
 import sys
 import time
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -334,10 +334,19 @@ class AsyncCipher:
             self._opened = Source(self._session, keys, self._scope, self._stock, self._seen)
         self._opened_under = roster
 
+    async def _from_present(self, ask: Callable[[Source], Awaitable[_T]]) -> _T:
+        """Get keys. If the client pins another roster meanwhile, get them again."""
+        while True:
+            roster = self._session.profile.roster
+            keys = await ask(await self._source())
+            # The coordinator could delay the answers of earlier custodians, until later calls share the request.
+            if roster is self._session.profile.roster:
+                return keys
+
     async def _new_keys(self, count: int) -> list[SlotKey]:
         """A key for each of the first items."""
         if not self._reuse:
-            return await (await self._source()).for_new_data(count)
+            return await self._from_present(lambda source: source.for_new_data(count))
         if (kept := self._for_writing()) is not None:
             return [kept] * count
         least = self._seen.epoch
@@ -357,7 +366,7 @@ class AsyncCipher:
         try:
             # The time counts from before the request, so a coordinator that delays the answers cannot extend it.
             reading, until = self._reading, _now() + self._reuse
-            (key,) = await (await self._source()).for_new_data(1)
+            (key,) = await self._from_present(lambda source: source.for_new_data(1))
             if self._keep([key], until, reading):
                 self._writing = key, until
             return key
@@ -388,7 +397,7 @@ class AsyncCipher:
 
     async def _ask(self, headers: dict[bytes, Header]) -> _Keys:
         try:
-            return await (await self._source()).named_by(headers.values()) if headers else {}
+            return await self._from_present(lambda source: source.named_by(headers.values())) if headers else {}
         except KeyquorumError as error:
             return dict.fromkeys(headers, error)
 
