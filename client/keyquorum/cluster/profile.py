@@ -163,12 +163,7 @@ class Profile:
             own, new = self.roster, found.roster
             # A copied profile can lack the rosters in between. A command would trust it all the same.
             if new.cluster == own.cluster and own.cluster_id in ("", new.cluster_id) and new.version > own.version:
-                is_linked = own.digest in (new.previous, *found.earlier)
-                if not is_linked and any(each.version == own.version + 1 for each in (new, *found.earlier.values())):
-                    object.__setattr__(self, "earlier", {})  # former operators have forged the roster in use
-                    self._pin(new, found.roster_envelope, found.earlier)
-                else:
-                    self._pin(new, found.roster_envelope, {**found.earlier, own.digest: own})
+                self._pin(new, found.roster_envelope, {**found.earlier, own.digest: own})
 
     def gap_after(self) -> int:
         """The version after which a copied profile has skipped rosters that the ledger has, or 0."""
@@ -182,15 +177,12 @@ class Profile:
         from keyquorum_core.operators.succession import earlier_rosters
 
         found = earlier_rosters(self.roster, envelopes)
-        true = {each.version - 1: each.previous for each in (self.roster, *found.values())}
-        # Former operators may have forged a roster that this client used before.
-        kept = {digest: each for digest, each in self.earlier.items() if true.get(each.version, digest) == digest}
-        if {*kept, *found} != {*self.earlier}:
-            object.__setattr__(self, "earlier", kept)
+        if found.keys() - self.earlier.keys():
             self._pin(self.roster, self.roster_envelope, found)
 
     def _pin(self, newest: Roster, envelope: bytes, earlier: Mapping[str, Roster]) -> None:
-        members = {"earlier": {**self.earlier, **earlier}, "quorum": newest.quorum_of(), "roster_envelope": envelope}
+        kept = _without_forged(newest, {**self.earlier, **earlier})
+        members = {"earlier": kept, "quorum": newest.quorum_of(), "roster_envelope": envelope}
         for name, value in (*members.items(), ("roster", newest)):
             object.__setattr__(self, name, value)
         # Replaced keys could have signed a certificate that names the new roster, which was unknown until now.
@@ -294,6 +286,19 @@ def load_profile(
         path=file,
         stamp=stamp,
     )
+
+
+def _without_forged(newest: Roster, earlier: dict[str, Roster]) -> dict[str, Roster]:
+    """All of ``earlier``, or only the predecessors of ``newest`` if these contradict one of the others."""
+    linked, digest = dict[str, Roster](), newest.previous
+    while digest in earlier:
+        linked[digest] = earlier[digest]
+        digest = linked[digest].previous
+    true = {each.version - 1: each.previous for each in (newest, *linked.values())}
+    # Former operators have forged a roster that this client used. They may have forged those before it too.
+    if any(true.get(each.version, each.digest) != each.digest for each in earlier.values()):
+        return linked
+    return earlier
 
 
 def _stamp(file: Path) -> tuple[int, ...]:

@@ -316,23 +316,40 @@ class Board:
             if not in_line and newest.digest != decided:
                 return last
         # Anyone with a link could show a new or restored board the replaced lists, with their removals.
-        used = self._last_version(newest.cluster_id)
+        used, admitted = self._last_list(newest.cluster_id)
         if newest.version < used and (last is None or last.version < used):
             return last
         if newest.envelope != noted:
-            replace_file(self.config.path(_LAST_LIST), f"{newest.cluster_id} {newest.version}\n".encode())
+            members = read_members(newest.body)
+            self._withdraw_forgotten(admitted, members)
+            lines = [f"{newest.cluster_id} {newest.version}", *(f"{digest} {name}" for name, digest in members.items())]
+            replace_file(self.config.path(_LAST_LIST), "\n".join(lines).encode() + b"\n")
             self.memory.note(**{_LISTED: newest.envelope})
         return newest
 
-    def _last_version(self, cluster_id: str) -> int:
-        """The version of this cluster's last list of members that was used here, or 0. It outlasts joining.db."""
-        cluster, _, version = content_of(self.config.path(_LAST_LIST)).rstrip().partition(b" ")
+    def _last_list(self, cluster_id: str) -> tuple[int, dict[str, str]]:
+        """The version and members of this cluster's last list that was used here, if any. They outlast joining.db."""
+        first, _, rest = content_of(self.config.path(_LAST_LIST)).partition(b"\n")
+        cluster, _, version = first.rstrip().partition(b" ")
         # Lists from before the upgrade name no cluster.
-        return int(version) if cluster and cluster_id.encode() in (cluster, b"") and version.isdigit() else 0
+        if not (cluster and cluster_id.encode() in (cluster, b"") and version.isdigit()):
+            return 0, {}
+        entries = (line.partition(" ") for line in rest.decode(errors="replace").splitlines())
+        return int(version), {name: digest for digest, _, name in entries}
+
+    def _withdraw_forgotten(self, admitted: dict[str, str], members: dict[str, str]) -> None:
+        """Withdraws the certificates of removed members whose admission a new or restored board has forgotten."""
+        known = self.members()
+        left = admitted.items() - known.items() - members.items()
+        ended = replicas_in(admitted).items() - replicas_in(known).items() - replicas_in(members).items()
+        self._withdraw([name for name, _ in left])
+        withdraw_replicas(self.config, [name for name, _ in ended])
 
     def _withdraw_unknown(self, found: Register, before: dict[str, str], members: dict[str, str]) -> None:
         """Withdraws the certificates of removed members whose requests a new or restored board lacks."""
-        left = [name for name, digest in before.items() - members.items() if digest not in found.requests]
+        self._withdraw([name for name, digest in before.items() - members.items() if digest not in found.requests])
+
+    def _withdraw(self, left: list[str]) -> None:
         for role in ("owner", "operator", "worker"):
             if names := [each.partition(" ")[2] for each in left if each.startswith(f"{role} ")]:
                 refuse_earlier(self.config, role, names, int(time.time()) - EARLY + 1)

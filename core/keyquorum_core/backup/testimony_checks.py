@@ -28,7 +28,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
 
-__all__ = ["OPTIONAL_KINDS", "Proof", "UnprovenError", "judge", "open_testimony"]
+__all__ = ["OPTIONAL_KINDS", "Proof", "UnprovenError", "ends_of_epochs", "judge", "open_testimony"]
 
 OPTIONAL_KINDS: Final = ("export-list", "issuers", "members", "policy", "sanctions-list")
 """The kinds of document that not every custodian takes from the operators. They are compared only if both have one."""
@@ -111,6 +111,11 @@ def judge(
     if objections:
         raise objections[min(objections)]
     return _epochs(given, tuple(sorted(missing)), known, numbers)
+
+
+def ends_of_epochs(testimonies: Sequence[Testimony], known: Known) -> Proof:
+    """Only the retirements and destructions in these verified testimonies."""
+    return _epochs({each.custodian: each for each in testimonies}, (), known, {})
 
 
 def open_testimony(envelope: bytes, subject: str, nonce: bytes, roster: Roster) -> Testimony:

@@ -26,7 +26,14 @@ from keyquorum_core.backup.testimony import (
     Testimony,
     sign_testimony,
 )
-from keyquorum_core.backup.testimony_checks import OPTIONAL_KINDS, Proof, UnprovenError, judge
+from keyquorum_core.backup.testimony_checks import (
+    OPTIONAL_KINDS,
+    Proof,
+    UnprovenError,
+    ends_of_epochs,
+    judge,
+    open_testimony,
+)
 from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.crypto.signing import Identity
@@ -51,6 +58,7 @@ __all__ = ["Restoration"]
 
 _QUESTIONS: Final = 8  # open at a time, because there can be several coordinators
 _PROOF_SECONDS: Final = 60  # for a coordinator to bring the roster, ledger or document that a testimony names
+_ACTIVE_AGAIN: Final = "RESTORED CUSTODIAN IS ACTIVE AGAIN: the other custodians testified, or the operator approved"
 _MAX_DOCUMENTS: Final = 64
 _MAX_HANDED: Final = 40 << 20  # bytes of documents in one answer
 
@@ -144,7 +152,8 @@ class Restoration:
                 self._objected_at.setdefault(error.details["peer"], now)
             raise
         proof = self._believed(proof, now)
-        self._take(mark, proof, now)
+        proved = dataclasses.replace(mark, proved_at=max(1, now), without=proof.missing)
+        self._take(proved, proof, _ACTIVE_AGAIN)
         self._questions.clear()
         return proof
 
@@ -192,6 +201,7 @@ class Restoration:
         if mark.proved_at:
             proof = dataclasses.replace(proof, missing=tuple(each for each in proof.missing if each in mark.without))
         if mark.proved_at and len(proof.missing) >= len(mark.without):
+            self._hear_late(mark, nonce, now, testimonies)
             raise StateError(
                 Reason.RESTORED,
                 f"the testimony of {', '.join(mark.without)} is still missing",
@@ -199,6 +209,15 @@ class Restoration:
                 actual="none of them",
             )
         return proof
+
+    def _hear_late(self, mark: Mark, nonce: bytes, now: int, testimonies: Sequence[bytes]) -> None:
+        """End the epochs that missing custodians report as ended. If they were restored too, they may never count."""
+        said = (open_testimony(each, self._me, nonce, self._roster) for each in testimonies)
+        # A liar that was heard before could otherwise take epochs away at any time.
+        late = [each for each in said if each.custodian in mark.without]
+        proof = self._believed(ends_of_epochs(late, self.known()), now)
+        if proof.withhold or proof.retire:
+            self._take(mark, proof, "a late testimony reports the end of epochs")
 
     def _accept(self, documents: Iterable[bytes]) -> None:
         for envelope in list(documents)[:_MAX_DOCUMENTS]:
@@ -236,9 +255,8 @@ class Restoration:
             found.add(roster.digest)
         return found
 
-    def _take(self, mark: Mark, proof: Proof, now: int) -> None:
-        withheld = {**(mark.withheld or {}), **proof.withhold}
-        proved = dataclasses.replace(mark, proved_at=max(1, now), withheld=withheld, without=proof.missing)
+    def _take(self, mark: Mark, proof: Proof, event: str) -> None:
+        proved = dataclasses.replace(mark, withheld={**(mark.withheld or {}), **proof.withhold})
         for key_id, epoch in proof.withhold:
             self._epochs.remove(key_id, epoch)
         with self._keystore.transaction():
@@ -258,9 +276,9 @@ class Restoration:
             self._epochs.retire(key_id, epoch, retired_at)
         self._restore_state.change(proved)
         logger().warning(
-            "RESTORED CUSTODIAN IS ACTIVE AGAIN: the other custodians testified, or the operator approved",
+            event,
             testified=list(proof.testified),
-            missing=list(proof.missing),
+            missing=list(mark.without),
             retired=[f"{key_id} epoch {epoch}" for key_id, epoch in proof.retire],
             withheld=[f"{key_id} epoch {epoch}" for key_id, epoch in proof.withhold],
             lacking=[f"{key_id} epoch {epoch}" for key_id, epoch in proof.lacking],

@@ -59,6 +59,7 @@ class Destroying:
         if row is None:
             self._require_past(plan)
             self._check_unneeded(plan)
+            # Each honest holder checks for lost registrations, and an erasure needs its consent too.
             return  # this custodian has nothing to erase
         certificate = seat.certificates.open_now(row.certificate)
         # Operators could be shown one epoch, while another one is erased.

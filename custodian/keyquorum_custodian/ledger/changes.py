@@ -261,6 +261,7 @@ class Changes:
                 # Fewer than a quorum could all give an early date.
                 if roster.quorum_of().is_qualified({name for name in dates if dates[name] <= date}):  # check
                     confirmed.append(date)
+                    break
         # While an honest word is missing, one liar can put a roster's date far into the future.
         return min(confirmed, default=0)
 
