@@ -204,6 +204,8 @@ class Node:
             if (row := self.keystore.epoch(key_id, epoch)) is not None and row.state != DESTROYED
         ]
         out += backup_warnings(self.keystore, self.epochs.canaries())
+        if self.keystore.token_seeds is not None:
+            out += self.keystore.token_seeds.warnings()
         out += [
             f"LEDGER ALARM {alarm.number}: proof of a {alarm.kind}. This custodian releases nothing until an operator"
             " clears the alarm; see `keyquorum-custodian ledger alarms`."

@@ -31,6 +31,7 @@ __all__ = ["TokenSeed", "TokenSeeds"]
 _ID: Final = 32
 _RANDOM: Final = 16
 _CHECK: Final = 32
+_SHOWN: Final = 8
 _CHECK_LABEL: Final = b"keyquorum/v1/token-seed-check"
 
 
@@ -66,7 +67,18 @@ class TokenSeeds:
         self._keys = token.seeds(self._label)
         self._new: list[bytes] = []
         self._doomed: list[bytes] = []
+        self._foreign: list[bytes] = []
         self.hashes = self._can_hash()
+
+    def warnings(self) -> list[str]:
+        """Names the seeds of other keystores that the last :meth:`sweep` found, such as the one before a restore."""
+        if not self._foreign:
+            return []
+        shown = ", ".join(each.hex() for each in self._foreign[:_SHOWN])
+        return [
+            f"the token has {len(self._foreign)} seeds of another keystore with this custodian's id, and no erasure"
+            f" removes them; see docs/guides/custodian/restore.md. The first ones have the CKA_ID {shown}"
+        ]
 
     async def test(self) -> None:
         """Let the token compute with one seed, if it has any. Raises the errors of :meth:`TokenSession.call`."""
@@ -167,6 +179,7 @@ class TokenSeeds:
         self._keys = self.token.seeds(self._label)
         tags = {self._tag(key_id, epoch) for key_id, epoch in epochs}
         known = {value[:_ID] for value in rows}
+        self._foreign = sorted(found for found in self._keys - known if found[_RANDOM:] not in tags)
         orphans = [found for found in self._keys if found[_RANDOM:] in tags and found not in known]
         for object_id in orphans:
             self.token.destroy(object_id)

@@ -1,0 +1,45 @@
+"""A restore leaves the seeds of the lost keystore in its hardware module."""
+
+import io
+
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_custodian.backup.restore import restore
+from keyquorum_custodian.keys.epochs import CONTRIBUTION_LABEL
+from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
+from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.trust.owners import load_operators
+from tests.integration.custodian import test_token_seeds as seeds
+from tests.support.ceremonies import CONTEXT, Destroy, Make, Rebuild, approve
+from tests.support.outside.softhsm import MODULE, PIN
+from tests.support.scenes import restoring
+
+clock, token, custodians, committee, ME = seeds.clock, seeds.token, seeds.custodians, seeds.committee, seeds.ME
+
+
+def test_a_custodian_that_is_restored_into_its_token_does_not_hide_seeds_of_a_destroyed_epoch(committee, token):
+    committee.open_all()
+    before = set(committee.nodes[ME].epochs.all()[0].contributions(CONTEXT).values())
+    backup, folder = restoring.back_up(committee, ME), committee.directory(ME)
+    committee.close()
+    folder.rename(folder.with_name("lost"))
+    operators = committee.folder / "operators.json"
+    wrapping = TokenWrapping(Token.open(MODULE, PIN, token.label), Scheme.PKCS11_SEEDS)
+    given = io.BytesIO(backup), restoring.KEY, folder, wrapping, load_operators(operators), operators.read_bytes()
+    made = restore(*given, now=committee.clock(), changes={"pkcs11_module": MODULE})
+    restoring.enrol(committee, made.card.custodian)
+    committee.open_all()
+    node = committee.nodes[ME]
+    restoring.approve(node)
+    nonce, _ = node.restoration.challenge()
+    node.restoration.vouch(nonce, restoring.all_say(committee, ME, nonce))
+    rebuild = Rebuild(committee, "key-1", 1, ME, kind=Kind.REPLACE)
+    for name in committee.ids:
+        approve(committee, name, rebuild.envelope, rebuild.certificate)
+    rebuild.restore()
+    Make.rotate(committee, "key-1").activate()
+    Destroy(committee, "key-1", 1).approve().erase()
+    module = node.keystore.token
+    left = before & {module.mac(each, CONTRIBUTION_LABEL + CONTEXT) for each in module.seeds(f"keyquorum seed {ME}")}
+    assert len(left) == 2
+    assert any("the token has 2 seeds of another keystore" in each for each in node.warnings())
