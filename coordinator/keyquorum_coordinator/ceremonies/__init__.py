@@ -1,6 +1,7 @@
 """Drives key ceremonies. Custodians check every step themselves.
 
 - ``manager``: starts, resumes, lists and cancels ceremonies
+- ``takeover``: when one of several coordinators resumes a ceremony
 - ``driver``: the common part of all kinds
 - ``make``: *generate* and *rotate*
 - ``ahead``: saves round trips to a distant custodian

@@ -22,12 +22,13 @@ from keyquorum_coordinator.ceremonies.destroy import Destroying
 from keyquorum_coordinator.ceremonies.driver import ENDED, CeremonyProgress, Driver, OvertakenError
 from keyquorum_coordinator.ceremonies.make import Making
 from keyquorum_coordinator.ceremonies.rebuild import Rebuilding
+from keyquorum_coordinator.ceremonies.takeover import Takeover
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, KeyRow, StaleRow
 from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_coordinator.storage.plain import Statements, within
-from keyquorum_coordinator.storage.rosters import keep_roster
+from keyquorum_coordinator.storage.rosters import keep_roster, later_digests
 from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedPlan, check_plan, open_plan
 from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
 from keyquorum_core.changes.statement import Question
@@ -160,6 +161,7 @@ class Ceremonies:
         self._fanout = fanout
         self._clock = clock
         self._on_end = on_end
+        self._takeover = Takeover(database, clock)
         self._runs: dict[str, _Run] = {}
         self._all: tuple[object, Sequence[KeyEpoch]] = (None, ())
 
@@ -259,19 +261,25 @@ class Ceremonies:
                 yield progress
 
     async def resume(self, key_id: str = "") -> int:
-        """Resume unfinished ceremonies that no task here drives, of all keys or of one. Returns how many."""
-        query = select(CeremonyRow.plan).where(CeremonyRow.step.in_(_RUNNING)).order_by(CeremonyRow.number)
+        """Resume the unfinished ceremonies that no coordinator drives, or all of one key. Returns how many."""
+        columns = CeremonyRow.plan, CeremonyRow.kind, CeremonyRow.step, CeremonyRow.updated_at
+        query = select(*columns).where(CeremonyRow.step.in_(_RUNNING)).order_by(CeremonyRow.number)
         if key_id:
             query = query.where(CeremonyRow.key_id == key_id)
-        plans = await self._database.read(lambda session: list(session.scalars(query)))
+        rows = await self._database.read(lambda session: session.execute(query).all())
+        plans = [row.plan for row in rows if key_id or self._takeover.is_due(row.kind, row.step, row.updated_at)]
         # Read after the plans, because a drill is stored before its ceremonies.
         spared = await self._spared() if plans else ()
+        later = await self._database.read(partial(later_digests, current=self._fanout.roster)) if plans else set()
         count = 0
         for envelope in plans:
             try:
                 plan = self._open(envelope).plan
             except KeyquorumError as error:  # for example because its operator is not in the roster any more
                 _log.error("ceremony.not_resumed", reason=str(error.reason))
+                continue
+            # With its older roster, this coordinator would ask the wrong custodians, and then cancel the ceremony.
+            if plan.roster_digest in later:
                 continue
             if plan.ceremony_id not in self._runs and plan.key_id not in spared:
                 self._start(plan, envelope)
@@ -390,7 +398,8 @@ class Ceremonies:
                 driver = make(self._database, self._fanout, plan, run.plan_envelope, run.add, self._clock, self.changes)
                 driver.question = run.question
                 try:
-                    await driver.drive(new=new)
+                    with self._takeover.prevented(plan.ceremony_id, new=new):
+                        await driver.drive(new=new)
                     break
                 except OvertakenError:  # another coordinator moved it on: continue from its current step
                     if await self._over(plan, run):

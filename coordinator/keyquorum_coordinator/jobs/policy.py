@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar, cast
 
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.config import CoordinatorConfig
@@ -59,6 +60,7 @@ _HOW_TO_INSTALL: Final = (
     "Sign policies with `keyquorum policy sign`, and run `keyquorum-coordinator install FILE --dir DIR`"
 )
 _SAVE_SECONDS: Final = 60
+_COMPARE_SECONDS: Final = 1.0
 _TRANSIENT: Final = frozenset({Reason.NOT_YET_VALID, Reason.STORAGE})
 """Problems that can pass without a change to the file: such a file is read again."""
 _CLOCK: Final = "policy"
@@ -85,6 +87,8 @@ class _Slot:
     value: object = None
     seen: Stamp | None = None
     problem: str = ""
+    stored_version: int = 0
+    compared_at: float = 0.0
 
 
 class _Documents:
@@ -125,6 +129,7 @@ class _Documents:
         """Read the file if it changed since the last check. First load the document that the database has."""
         stamp = _stamp_of(slot.path)
         if stamp is not None and stamp == slot.seen:
+            self._follow_others(slot)
             return
         slot.seen = stamp
         self._restore(slot)
@@ -139,6 +144,16 @@ class _Documents:
             if str(error) != slot.problem:
                 slot.problem = str(error)
                 _log.error("bulletin.refused", file=str(slot.path), **error.as_dict())
+
+    def _follow_others(self, slot: _Slot) -> None:
+        """Load a later version that another coordinator has accepted."""
+        if time.monotonic() - slot.compared_at < _COMPARE_SECONDS:
+            return
+        query = select(BulletinRow.version).filter_by(kind=slot.kind.name)
+        version = self._database.run_read(lambda session: session.scalar(query)) or 0
+        if version != slot.stored_version:
+            self._restore(slot)
+        slot.stored_version, slot.compared_at = version, time.monotonic()
 
     def _restore(self, slot: _Slot) -> None:
         row = self._database.run_read(lambda session: session.get(BulletinRow, slot.kind.name))

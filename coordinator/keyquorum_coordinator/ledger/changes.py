@@ -136,6 +136,8 @@ class Changes:
         size, digest = self._sequencer.latest.checkpoint.size, (await asyncio.to_thread(name_of, content)).digest
         for pause in _SETTLE_PAUSES:  # another round of cosigning may still be on its way to the custodians
             await asyncio.sleep(pause)
+            if pause == _SETTLE_PAUSES[-2]:  # after a new roster, a decision can need the custodians' own changes
+                await self.take_offers()
             await self._witnesses.decide()
             question = Question(secrets.token_hex(16), changes=(digest,))
             statements = await asyncio.to_thread(self.verified, question, await self.ask(question))

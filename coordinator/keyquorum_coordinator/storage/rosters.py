@@ -9,13 +9,18 @@ from keyquorum_coordinator.storage.database import Database, RosterRow
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import earlier_rosters
 
-__all__ = ["keep_roster", "older_rosters", "previous_roster"]
+__all__ = ["keep_roster", "later_digests", "older_rosters", "previous_roster"]
 
 
 def keep_roster(session: Session, roster: Roster, envelope: bytes) -> None:
     """Store the current roster."""
     if session.get(RosterRow, roster.digest) is None:
         session.add(RosterRow(digest=roster.digest, version=roster.version, envelope=envelope))
+
+
+def later_digests(session: Session, current: Roster) -> set[str]:
+    """The digests of the rosters after ``current`` that other coordinators use."""
+    return set(session.scalars(select(RosterRow.digest).where(RosterRow.version > current.version)))
 
 
 def older_rosters(session: Session, current: Roster, back_to: str = "") -> list[bytes]:
