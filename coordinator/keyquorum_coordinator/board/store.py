@@ -315,27 +315,33 @@ class Board:
             in_line = last.digest in (newest.digest, newest.replaces)
             if not in_line and newest.digest != decided:
                 return last
-        # Anyone with a link could show a new or restored board the replaced lists, with their removals.
-        used, admitted = self._last_list(newest.cluster_id)
-        if newest.version < used and (last is None or last.version < used):
-            return last
+        used, used_digest, admitted = self._last_list(newest.cluster_id)
+        if last is None or last.version < used:
+            # Anyone with a link could show a new or restored board the replaced lists, with their removals.
+            if newest.version < used:
+                return last
+            # It could also show a void list with a version that is high enough.
+            if used_digest not in ("", newest.digest, newest.replaces) and newest.digest != decided:
+                return last
         if newest.envelope != noted:
             members = read_members(newest.body)
             self._withdraw_forgotten(admitted, members)
-            lines = [f"{newest.cluster_id} {newest.version}", *(f"{digest} {name}" for name, digest in members.items())]
+            first = f"{newest.cluster_id} {newest.version} {newest.digest}"
+            lines = [first, *(f"{digest} {name}" for name, digest in members.items())]
             replace_file(self.config.path(_LAST_LIST), "\n".join(lines).encode() + b"\n")
             self.memory.note(**{_LISTED: newest.envelope})
         return newest
 
-    def _last_list(self, cluster_id: str) -> tuple[int, dict[str, str]]:
-        """The version and members of this cluster's last list that was used here, if any. They outlast joining.db."""
+    def _last_list(self, cluster_id: str) -> tuple[int, str, dict[str, str]]:
+        """The version, digest and members of this cluster's last list that was used here. They outlast joining.db."""
         first, _, rest = content_of(self.config.path(_LAST_LIST)).partition(b"\n")
-        cluster, _, version = first.rstrip().partition(b" ")
+        cluster, _, named = first.rstrip().partition(b" ")
+        version, _, last = named.partition(b" ")
         # Lists from before the upgrade name no cluster.
         if not (cluster and cluster_id.encode() in (cluster, b"") and version.isdigit()):
-            return 0, {}
+            return 0, "", {}
         entries = (line.partition(" ") for line in rest.decode(errors="replace").splitlines())
-        return int(version), {name: digest for digest, _, name in entries}
+        return int(version), last.decode(errors="replace"), {name: digest for digest, _, name in entries}
 
     def _withdraw_forgotten(self, admitted: dict[str, str], members: dict[str, str]) -> None:
         """Withdraws the certificates of removed members whose admission a new or restored board has forgotten."""
