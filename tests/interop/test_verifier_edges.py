@@ -130,3 +130,23 @@ def test_a_revoked_roster_is_reported(verifier):
     entries = [[each.decode() for each in pair] for pair in ((FIRST["leaf"], FIRST["envelope"]), entry(signed))]
     roster = {"clusterId": ROSTER.cluster_id, "digest": ROSTER.digest}
     assert [node(verifier, AUDITOR, [roster, entries[:count]]) for count in (1, 2)] == [False, True]
+
+
+@pytest.mark.parametrize("signer", ["custodian", "operator"])
+def test_a_new_operator_that_has_one_key_of_a_replaced_custodian(verifier, signer):
+    gone, *staying = ROSTER.custodians
+    twin = Identity.from_seeds(KEYS[gone.identity].seeds()[0], bytes(32))
+    roster = replace(
+        ROSTER,
+        custodians=(replace(gone, identity=Identity.generate().public), *staying),
+        operators=(*ROSTER.operators, replace(ROSTER.operators[0], name="zoe", identity=twin.public)),
+        version=ROSTER.version + 1,
+        previous=ROSTER.digest,
+        first_roster=ROSTER.cluster_id,
+    )
+    signers = [
+        *(KEYS[each.identity] for each in ROSTER.operators),
+        twin if signer == "operator" else KEYS[gone.identity],
+    ]
+    signed = sign_many(signers, roster.payload_type, roster.payload())
+    assert agree(verifier, [entry(signed)]) == [signer == "custodian"]

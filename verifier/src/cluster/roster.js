@@ -111,7 +111,8 @@ export function openSuccessor(envelope, current) {
   const halves = people.flatMap((each) => [sha256(each.ed25519), sha256(each.mlDsa)]);
   need(new Set(halves).size === halves.length, "ROSTER", "an old and a new operator share one of their keys");
 
-  const signed = signers(envelope, anyOf(next.operators, current.operators, current.custodians), 1);
+  // Custodians come first: a new operator could have the Ed25519 key of one that leaves.
+  const signed = signers(envelope, anyOf(current.custodians, next.operators, current.operators), 1);
   const operatorsSigned = (roster) => among(roster.operators, signed).length >= roster.fields.operator_threshold;
   need(operatorsSigned(next), "SIGNATURE_MISSING", "too few of the roster's own operators have signed");
   if (operatorsSigned(current)) return next;
