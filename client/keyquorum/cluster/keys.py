@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
@@ -49,6 +49,7 @@ __all__ = [
     "list_keys",
     "lists_if_active",
     "may_be_older",
+    "note_predecessors",
     "open_certificate",
     "record",
     "require_not_erased",
@@ -451,6 +452,18 @@ def may_be_older(found: KeyRecord, profile: Profile) -> bool:
     """Whether the epoch can be from the time before the ledger decided."""
     made_under = profile.roster_of(found.roster_digest)
     return made_under.digest != found.roster_digest or not made_under.cluster_id
+
+
+def note_predecessors(held: Iterable[KeyRecord], profile: Profile, stated_under: str) -> None:
+    """Remember the end of the epochs before those that a quorum holds. Custodians hold only decided epochs."""
+    highest = dict[str, int]()
+    for each in held:
+        # The import or a continuation may have left this epoch out.
+        if may_be_older(each, profile) or profile.roster_of(each.roster_digest).log_key != profile.roster.log_key:
+            continue
+        highest[each.key_id] = max(each.epoch, highest.get(each.key_id, 0))
+    for key_id, epoch in highest.items():
+        profile.note_end(key_id, epoch - 1, stated_under)
 
 
 def _not_newest(found: KeyRecord, statements: Statements) -> KeyquorumError:

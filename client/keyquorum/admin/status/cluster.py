@@ -24,6 +24,7 @@ from keyquorum.admin.status.workers import WorkerHealth, worker_findings, worker
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.known_keys import KnownKeys, Unconfirmed
+from keyquorum.cluster.keys import note_predecessors
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.operators.roster import peek_roster_payload
@@ -218,6 +219,9 @@ async def cluster_status(
         older = tuple(sorted({key.key_id for key in keys if (key.key_id, key.epoch) in doubted and not key.canary}))
     elif stated is not None:  # the coordinator can invent an outage
         doubted = await unconfirmed_older(None, profile, keys)
+    if stated is not None:
+        held = [key.record for key in last.keys if key.verified and key.record]
+        await asyncio.to_thread(note_predecessors, held, profile, asked_under.digest)
     # Liars and the custodians that missed a rotation could list its predecessor as active.
     ended = {} if stated is None else await asyncio.to_thread(known_to_have_ended, profile, keys)
     if doubted := doubted | ended.keys():

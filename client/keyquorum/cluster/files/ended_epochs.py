@@ -7,12 +7,15 @@ On disk, each number is an empty file. So neither a late answer nor another proc
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
 from pathlib import Path
 
 from keyquorum_core.encoding.transcript import H
 
 __all__ = ["EndedEpochs"]
+
+_CHANGING = threading.Lock()
 
 
 class EndedEpochs:
@@ -31,21 +34,26 @@ class EndedEpochs:
 
     def read(self, roster: str, key_id: str) -> int:
         """Also what other processes of the profile have learned."""
-        if (stored := max(_numbers(self._folder(roster, key_id)), default=0)) > self.known(roster, key_id):
-            self._known[roster, key_id] = stored
+        self._raise_to(roster, key_id, max(_numbers(self._folder(roster, key_id)), default=0))
         return self.known(roster, key_id)
 
     def note(self, roster: str, key_id: str, epoch: int) -> None:
         """Remember that all epochs up to this one have ended. With a read-only profile, only this client does."""
         if epoch <= self.known(roster, key_id) or epoch <= self.read(roster, key_id):
             return
-        self._known[roster, key_id], folder = epoch, self._folder(roster, key_id)
+        self._raise_to(roster, key_id, epoch)
+        folder = self._folder(roster, key_id)
         with suppress(OSError):
             for each in (self._state_dir, folder.parent, folder):
                 each.mkdir(mode=0o700, parents=True, exist_ok=True)
             (folder / str(epoch)).touch(mode=0o600)
             for lower in sorted(_numbers(folder))[:-1]:
                 (folder / str(lower)).unlink(missing_ok=True)
+
+    def _raise_to(self, roster: str, key_id: str, epoch: int) -> None:
+        with _CHANGING:
+            if epoch > self.known(roster, key_id):
+                self._known[roster, key_id] = epoch
 
     def _folder(self, roster: str, key_id: str) -> Path:
         name = H("keyquorum/v1/ended-epochs", roster.encode(), key_id.encode()).hex()[:32]

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from keyquorum.cluster.arguments import Duration, seconds, wrong
 from keyquorum.cluster.ledger.data_uses import EpochUse, find_slot_uses
@@ -85,6 +85,7 @@ class Room:
         """The slots in requests that go on without their callers."""
         self.seen = WeakValueDictionary[str, Seen]()
         """By the key's id. So a rotation that one cipher finds ends the reused keys of all."""
+        self.ciphers = WeakSet[AsyncCipher]()
         self._caches = WeakValueDictionary[int, Cache[bytes, tuple[SlotKey, float]]]()
 
     def trim(self, grown: Cache[bytes, tuple[SlotKey, float]]) -> None:
@@ -123,6 +124,7 @@ class AsyncCipher:
         self._renewing: asyncio.Task[SlotKey] | None = None
         self._fetching: dict[bytes, asyncio.Task[_Keys]] = {}
         self._sweep: asyncio.TimerHandle | None = None
+        self._limits = 0  # how often this client has set the oldest epoch
 
     def __repr__(self) -> str:
         return f"AsyncCipher({self._scope.key_id}, {self._scope.name}, {self._scope.classification})"
@@ -277,7 +279,10 @@ class AsyncCipher:
         try:
             await (await self._source()).epochs.set_oldest(epoch)
         finally:
-            self._forget()
+            for each in list(self._room.ciphers):
+                if (each._scope.key_id, each._scope.name) == (self._scope.key_id, self._scope.name):
+                    each._limits += 1
+                    each._forget()
 
     async def release_epochs(self) -> tuple[int, ...]:
         """Give up the epochs before the oldest one, and return them. Their erasure ends their ciphertexts.
@@ -333,14 +338,15 @@ class AsyncCipher:
         if self._opened is None or self._opened.owner != keys.owner_identity:
             self._opened = Source(self._session, keys, self._scope, self._stock, self._seen)
         self._opened_under = roster
+        self._room.ciphers.add(self)
 
     async def _from_present(self, ask: Callable[[Source], Awaitable[_T]]) -> _T:
-        """Get keys. If the client pins another roster meanwhile, get them again."""
+        """Get keys. If the client pins another roster or sets the oldest epoch meanwhile, get them again."""
         while True:
-            roster = self._session.profile.roster
+            roster, limits = self._session.profile.roster, self._limits
             keys = await ask(await self._source())
             # The coordinator could delay the answers of earlier custodians, until later calls share the request.
-            if roster is self._session.profile.roster:
+            if roster is self._session.profile.roster and limits == self._limits:
                 return keys
 
     async def _new_keys(self, count: int) -> list[SlotKey]:
