@@ -134,6 +134,10 @@ class Profile:
         """Whether a quorum has ever told this profile of a later epoch, or of this one's erasure."""
         return epoch <= (self._ended.known if from_memory else self._ended.read)(self.roster.digest, key_id)
 
+    def last_ended(self, key_ids: Sequence[str]) -> dict[str, int]:
+        """For each key, the last epoch that :meth:`has_ended`, or 0."""
+        return self._ended.read_many(self.roster.digest, key_ids)
+
     def note_end(self, key_id: str, epoch: int, stated_under: str) -> None:
         """Remember that the epochs up to this one have ended. ``stated_under`` is the digest of the quorum's roster."""
         self._ended.note(stated_under, key_id, epoch)

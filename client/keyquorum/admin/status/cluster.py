@@ -220,7 +220,7 @@ async def cluster_status(
     elif stated is not None:  # the coordinator can invent an outage
         doubted = await unconfirmed_older(None, profile, keys)
     if stated is not None:
-        held = [key.record for key in last.keys if key.verified and key.record]
+        held = [key.record for key in last.keys if key.verified and key.record and key.epoch > 1]
         await asyncio.to_thread(note_predecessors, held, profile, asked_under.digest)
     # Liars and the custodians that missed a rotation could list its predecessor as active.
     ended = {} if stated is None else await asyncio.to_thread(known_to_have_ended, profile, keys)

@@ -165,10 +165,12 @@ def _not_fetched(wanted: Sequence[str], claimed: Iterable[tuple[str, int]]) -> d
 def known_to_have_ended(profile: Profile, keys: Sequence[KeyHealth]) -> dict[tuple[str, int], Finding]:
     """A warning for each epoch that is listed as active, although this profile has verified its end."""
     text = "this status is out of date: a quorum has already stated that the epoch is retired or erased"
+    active = [key for key in keys if key.active and key.record]
+    ended = profile.last_ended([key.key_id for key in active])
     return {
         (key.key_id, key.epoch): Finding(False, f"{key.key_id} epoch {key.epoch}", text)
-        for key in keys
-        if key.active and key.record and profile.has_ended(key.key_id, key.epoch)
+        for key in active
+        if key.epoch <= ended[key.key_id]
     }
 
 

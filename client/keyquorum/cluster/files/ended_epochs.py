@@ -7,7 +7,9 @@ On disk, each number is an empty file. So neither a late answer nor another proc
 
 from __future__ import annotations
 
+import os
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -37,6 +39,13 @@ class EndedEpochs:
         self._raise_to(roster, key_id, max(_numbers(self._folder(roster, key_id)), default=0))
         return self.known(roster, key_id)
 
+    def read_many(self, roster: str, key_ids: Iterable[str]) -> dict[str, int]:
+        """As :meth:`read`, but keys without an ended epoch need no access to the disk."""
+        stored = set[str]()
+        with suppress(OSError):
+            stored.update(os.listdir(self._state_dir / "ended-epochs"))
+        return {each: (self.read if _name(roster, each) in stored else self.known)(roster, each) for each in key_ids}
+
     def note(self, roster: str, key_id: str, epoch: int) -> None:
         """Remember that all epochs up to this one have ended. With a read-only profile, only this client does."""
         if epoch <= self.known(roster, key_id) or epoch <= self.read(roster, key_id):
@@ -56,8 +65,11 @@ class EndedEpochs:
                 self._known[roster, key_id] = epoch
 
     def _folder(self, roster: str, key_id: str) -> Path:
-        name = H("keyquorum/v1/ended-epochs", roster.encode(), key_id.encode()).hex()[:32]
-        return self._state_dir / "ended-epochs" / name
+        return self._state_dir / "ended-epochs" / _name(roster, key_id)
+
+
+def _name(roster: str, key_id: str) -> str:
+    return H("keyquorum/v1/ended-epochs", roster.encode(), key_id.encode()).hex()[:32]
 
 
 def _numbers(folder: Path) -> list[int]:
