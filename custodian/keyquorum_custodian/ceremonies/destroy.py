@@ -73,6 +73,11 @@ class Destroying:
         if row.state != DESTROYED:
             before = certificate.plan
             check_order(plan, before, seat.now(), activated_at=before.created_at, retired_at=self._retired_at(row))
+            # Its author could show a real key as a canary to those who sign and approve it.
+            if (plan.policy, plan.suite) != (before.policy, before.suite):
+                raise RefusedError(
+                    Reason.CEREMONY, "the ceremony plan names another policy or suite than the epoch has"
+                )
             if not before.policy.canary:
                 self._check_unneeded(plan)
                 self._require_notices_remain(plan, before)

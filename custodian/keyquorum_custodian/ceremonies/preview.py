@@ -42,7 +42,7 @@ def as_of_now(seat: CeremonySeat, request: ApprovalRow) -> ApprovalRow:
     return replace(request, difference=tuple(lines))
 
 
-def difference(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
+def difference(seat: CeremonySeat, plan: CeremonyPlan, *, is_for_newcomer: bool = False) -> list[str]:
     """The changes, one per line: ``-`` marks what is there now, ``+`` what would replace it, ``!`` a warning."""
     key = f"key {plan.key_id}"
     lines = [f"{plan.kind}: {key} epoch {plan.epoch}, ordered {moment(plan.created_at)}"]
@@ -51,6 +51,9 @@ def difference(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
         return lines + _destroyed(seat, plan)
     if plan.kind is Kind.REPLACE:
         return lines + _replaced(seat, plan)
+    if is_for_newcomer:
+        lines.append(f"+ {_who(seat.roster.custodian(plan.target))}")
+        return [*lines, "! it has new keys, and gets seeds of this key from your custodian for the first time"]
     if plan.kind is Kind.REPAIR:
         return [*lines, f"custodian {plan.target} gets its seeds of this epoch back from the other custodians"]
     # The coordinator could leave this custodian out of a rotation, so that the return to a weaker policy is not shown.

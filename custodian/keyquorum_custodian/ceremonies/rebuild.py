@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
 
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE, EpochCertificate, refused
 from keyquorum_core.ceremony.parts import SealedPart, shared_indices
 from keyquorum_core.ceremony.plan import CeremonyPlan, check_plan
@@ -72,6 +73,8 @@ class Rebuilding:
         _require_in_plan("epoch", expected=plan.epoch, actual=certificate.plan.epoch)
         # It could have the seeds sent under weaker encryption than the epoch promises.
         _require_in_plan("suite", expected=plan.suite, actual=certificate.plan.suite)
+        # Its author could show a real key as a canary to those who sign and approve it.
+        _require_in_plan("policy", expected=plan.policy, actual=certificate.plan.policy)
         row = seat.keystore.epoch(plan.key_id, plan.epoch)
         seat.require_not_erased(plan.key_id, plan.epoch)
         # A quorum of an earlier roster could invent an epoch.
@@ -162,6 +165,34 @@ class Rebuilding:
                 expected=f"a plan to {expected} it",
                 actual=f"a plan to {plan.kind} it",
             )
+
+    async def is_for_newcomer(self, plan: CeremonyPlan) -> bool:
+        """Whether a repair is this custodian's first gift to keys that have joined the key in a rotation."""
+        seat = self._seat
+        if plan.kind is not Kind.REPAIR or plan.target == seat.me:
+            return False
+        for gift in seat.keystore.gifts_of(plan.key_id):
+            earlier = CeremonyPlan.parse(gift.plan)
+            if earlier.target == plan.target and self._has_same_keys(plan.target, earlier):
+                return False
+        row = seat.keystore.epoch(plan.key_id, plan.epoch)
+        while row is not None:
+            made = (await seat.work(peek_certificate, row.certificate)).plan
+            if not self._has_same_keys(plan.target, made):
+                return True
+            # Admins approve the holders of a renewed key. A canary protects nothing.
+            if made.kind is Kind.GENERATE or made.policy.canary:
+                return False
+            # No roster before the first one can have other keys, so the earlier epochs need not be read.
+            if seat.certificates.roster(made.roster_digest).version == 1:
+                return False
+            row = seat.keystore.epoch_before(plan.key_id, row.epoch)
+        return False
+
+    def _has_same_keys(self, name: str, earlier: CeremonyPlan) -> bool:
+        """Whether the roster of an earlier plan has the present keys of this custodian."""
+        now, then = self._seat.roster.custodian(name), self._seat.certificates.roster(earlier.roster_digest)
+        return any(each.id == name and now.has_keys_of(each) for each in then.custodians)
 
     async def propose(self, row: CeremonyRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan. The target generates a key for this ceremony, and returns its signed request; co-holders

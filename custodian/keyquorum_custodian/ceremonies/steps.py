@@ -145,7 +145,7 @@ class Steps:
         # Seeds are stored under this id. A custodian that was absent, restored or replaced has no row with it.
         if fresh and self._is_used(plan):
             raise RefusedError(Reason.CEREMONY, "another ceremony has had this id", actual=plan.ceremony_id)
-        self._require_approval(plan, _row(ordered, State.PENDING), fresh=fresh)
+        await self._require_approval(plan, _row(ordered, State.PENDING), fresh=fresh)
         self._require_current(plan)
         row = _row(ordered, State.PROPOSED)
         if plan.kind in MAKING:
@@ -231,14 +231,16 @@ class Steps:
                 actual=moment(plan.created_at),
             )
 
-    def _require_approval(self, plan: CeremonyPlan, row: CeremonyRow, *, fresh: bool = False) -> None:
+    async def _require_approval(self, plan: CeremonyPlan, row: CeremonyRow, *, fresh: bool = False) -> None:
         """Raise ``APPROVAL`` until this custodian's admin has approved the plan. The first call asks the operator.
         ``fresh``: the row is not stored yet."""
-        kind = category(plan)
+        # A rotation needs no admin, and a replacement can be absent from it or copy the others' commitments.
+        is_for_newcomer = row.state is State.PENDING and await self._rebuilding.is_for_newcomer(plan)
+        kind = str(Kind.REPLACE) if is_for_newcomer else category(plan)
         if self._approvals.automatic(kind):
             return
         if self._keystore.approval(plan.ceremony_id) is None:
-            lines = difference(self._seat, plan)
+            lines = difference(self._seat, plan, is_for_newcomer=is_for_newcomer)
             with self._keystore.transaction():
                 if fresh:
                     self._keystore.insert_ceremony(row, self._seat.now())
@@ -343,7 +345,7 @@ class Steps:
             certificate = held.certificate if held is not None else b""
         # A coordinator could wait between two steps until the plan is no longer allowed.
         await self._check(plan, row.signers, certificate)
-        self._require_approval(plan, row)
+        await self._require_approval(plan, row)
         self._require_current(plan)
 
     async def cancel(self, ceremony_id: str, cause: str = "") -> str:

@@ -201,6 +201,10 @@ class SeedRecords(Vault):
         """All ceremonies for this epoch, ended ones too."""
         return self._ceremonies("WHERE key_id = ? AND epoch = ? ORDER BY updated_at, ceremony_id", key_id, epoch)
 
+    def gifts_of(self, key_id: str) -> tuple[CeremonyRow, ...]:
+        """The ceremonies in which this custodian has given seeds of the key, newest first."""
+        return self._ceremonies("WHERE key_id = ? AND state = ? ORDER BY updated_at DESC", key_id, State.GIVEN)
+
     def ceremony(self, ceremony_id: str) -> CeremonyRow | None:
         return next(iter(self._ceremonies("WHERE ceremony_id = ?", ceremony_id)), None)
 

@@ -18,7 +18,7 @@ from keyquorum_core.job.manifest import job_id, payload, sign_manifest, subject
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.job_binding import JobBinding
-from tests.support.ceremonies import Make, Rebuild, derived, refused
+from tests.support.ceremonies import Make, Rebuild, approve, derived, refused
 from tests.support.renewing import copied, open_copy, renew
 from tests.support.scenes.promises import open_committee
 
@@ -32,6 +32,7 @@ def fetch(committee, clock, thief, target, epoch=2):
     asked = sign(thief.keystore.identity(), REBUILD_REQUEST_TYPE, wanted.to_payload())
     for name in repair.givers:
         try:
+            approve(committee, name, repair.envelope, repair.certificate)  # the admin sees the real keys
             repair.propose_one(name)
             _, sealed = committee.nodes[name].ceremonies.give(repair.id, asked)
         except KeyquorumError as error:

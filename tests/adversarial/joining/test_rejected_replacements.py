@@ -1,0 +1,147 @@
+"""Promise: a custodian gives seeds to a replacement only with its own admin's approval, also after a rotation."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+from contextlib import contextmanager
+
+import pytest
+
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.make import (
+    CERTIFICATE_TYPE,
+    COMMITMENTS_TYPE,
+    PARTS_TYPE,
+    new_parts,
+)
+from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, parts_header, seal_parts
+from keyquorum_core.ceremony.plan import OrderedBy
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.signing import peek_payload, sign
+from keyquorum_core.encoding import jcs
+from keyquorum_core.errors import Reason
+from keyquorum_custodian.ceremonies.make import Shared
+from tests.support.ceremonies import Destroy, Make, Rebuild, approve, derived, refused
+from tests.support.custodian import build_committee, new_roster
+from tests.support.scenes.ceremony_scene import open_scene
+from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.promises import FIVE, open_committee
+from tests.support.scenes.transitions import asked, next_roster, vouch
+
+NEW = "is-1"
+
+
+@contextmanager
+def replaced(folder, size):
+    """The roster has other keys for NEW. The ledger has epoch 2, and its rotation is due."""
+    with open_committee(folder, size, KeyPolicy(rotate_after_seconds=60)) as (committee, clock):
+        let_ledger_decide(committee)
+        enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+        committee.close()
+        shutil.rmtree(committee.directory(NEW))
+        clock.now += 61
+        next_roster(committee, replace=NEW)
+        vouch(committee)
+        for name, node in committee.nodes.items():
+            for row in node.ceremonies.approvals.pending():
+                assert size == 3 or name == NEW  # only with "2 of 3" does the roster need the other admins
+                node.ceremonies.approvals.decide(row.request_id, row.subject, approve=True)
+        vouch(committee)
+        yield committee
+
+
+def others(committee):
+    return [name for name in committee.ids if name != NEW]
+
+
+def reject_replacement(committee):
+    change = Rebuild(committee, "key-1", 2, NEW, kind=Kind.REPLACE)
+    for name in others(committee):
+        refused(Reason.APPROVAL, change.propose_one, name)
+        (row,) = asked(committee.nodes[name], "replace")
+        committee.nodes[name].ceremonies.approvals.decide(row.request_id, row.subject, approve=False)
+
+
+def rotate_without_it(committee):
+    make = Make.rotate(committee, "key-1", present=others(committee), ordered_by=OrderedBy.POLICY)
+    enter(committee, make.confirm().certificate)
+
+
+def rotate_with_copied_commitments(committee):
+    """NEW has no seeds. It takes part by repeating what its co-holders commit to."""
+    make = Make.rotate(committee, "key-1", ordered_by=OrderedBy.POLICY)
+    plan, identity = make.plan, committee.nodes[NEW].keystore.identity()
+    own = CeremonyKey(plan.digest, NEW, RecipientKey.generate(plan.suite).public)
+    make.keys[NEW] = sign(identity, CEREMONY_KEY_TYPE, own.to_payload())
+    make.propose()
+    keys = {name: CeremonyKey.parse(peek_payload(each, CEREMONY_KEY_TYPE, "key")) for name, each in make.keys.items()}
+    sealed = seal_parts(plan, NEW, new_parts(plan.quorum, NEW, os.urandom), keys)
+    make.shared[NEW] = Shared(sign(identity, PARTS_TYPE, parts_header(plan, NEW, keys, sealed).to_payload()), sealed)
+    make.share()
+    said = [json.loads(peek_payload(make.deliver_one(name), COMMITMENTS_TYPE, "them")) for name in others(committee)]
+    values = dict(pair for each in said for pair in each["commitments"])
+    copy = said[0] | {"custodian": NEW, "commitments": [[n, values[n]] for n in plan.quorum.indices_of(NEW)]}
+    make.commitments[NEW] = sign(identity, COMMITMENTS_TYPE, jcs.dumps(copy))
+    payload = peek_payload(make.confirm_one("ch-1"), CERTIFICATE_TYPE, "it")
+    make.signed[NEW] = sign(identity, CERTIFICATE_TYPE, payload)
+    enter(committee, make.confirm().certificate)
+
+
+def repair(committee, epoch):
+    return Rebuild(committee, "key-1", epoch, NEW, ordered_by=OrderedBy.POLICY)
+
+
+@pytest.mark.parametrize(
+    ("size", "rotate", "rotations"), [(5, rotate_without_it, 1), (3, rotate_with_copied_commitments, 2)]
+)
+def test_a_rejected_replacement_gets_no_seeds_by_a_rotation_and_a_repair(tmp_path, size, rotate, rotations):
+    with replaced(tmp_path, size) as committee:
+        reject_replacement(committee)
+        for _ in range(rotations):
+            rotate(committee)
+            committee.clock.now += 61
+        refused(Reason.APPROVAL, repair(committee, 2 + rotations).restore)
+
+
+def test_one_approval_is_enough_for_later_repairs(tmp_path):
+    with replaced(tmp_path, 5) as committee:
+        rotate_without_it(committee)
+        first = repair(committee, 3)
+        for name in others(committee):
+            approve(committee, name, first.envelope, first.certificate)
+        first.restore()
+        committee.clock.now += 61
+        rotate_without_it(committee)
+        repair(committee, 4).restore()
+        assert derived(committee, 4)
+
+
+async def test_an_honest_coordinator_repairs_no_replacement_without_admins(tmp_path):
+    committee = build_committee(tmp_path / "committee", FIVE, {"at_least": 3})
+    committee.open_all()
+    committee.generate()
+    committee.close()
+    shutil.rmtree(committee.directory(NEW))
+    new_roster(committee, replace=NEW)
+    async with open_scene(committee, tmp_path / "coordinator") as scene, asyncio.timeout(90):
+        await scene.run(Make.rotate(committee, "key-1").plan)
+        store = committee.nodes[NEW].keystore
+        while not store.epochs() and not asked(committee.nodes["ch-1"], "replace"):
+            await scene.running.server.tending.look(0.2)
+            await asyncio.sleep(0.1)
+        assert not store.epochs()
+        while not store.epochs():
+            scene.approve()
+            await asyncio.sleep(0.1)
+
+
+def test_no_order_calls_a_real_key_a_canary(tmp_path):
+    with replaced(tmp_path, 3) as committee:
+        false = KeyPolicy(canary=True)
+        replacement = Rebuild(committee, "key-1", 2, NEW, kind=Kind.REPLACE, policy=false)
+        for order in (replacement, Destroy(committee, "key-1", 2, policy=false)):
+            assert "policy" in refused(Reason.CEREMONY, order.propose_one, "ch-1").message
