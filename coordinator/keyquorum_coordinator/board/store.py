@@ -157,6 +157,7 @@ class Board:
             member = self._member(caller)
             if member is None or "csr" not in member.parts:
                 raise RefusedError(Reason.APPROVAL, "the operators have not admitted this request")
+            self._require_not_removed(f"worker {caller.replica}" if caller.replica else str(member), member.digest)
             if caller.replica:
                 return certify_replica(
                     self.config, self.register.roster, self.listed, member, caller.replica, caller.csr
@@ -205,6 +206,14 @@ class Board:
     def members(self) -> dict[str, str]:
         """The digest of each request that may have a certificate, by ``"ROLE NAME"``."""
         return dict(json.loads(self.memory.get("members") or "{}"))
+
+    def _require_not_removed(self, name: str, digest: str) -> None:
+        """A restored board has an older list. A member that was removed since could get a new certificate by it."""
+        roster = self.register.roster
+        used, _, admitted = self._last_list(roster.cluster_id if roster else "")
+        version = self.listed.version if self.listed else 0
+        if version < used and admitted.get(name) != digest:
+            raise RefusedError(Reason.APPROVAL, "the operators have not admitted this request in their last list")
 
     def _keep_refusals(self, register: Register) -> None:
         """Notes one refusal per operator and request. Its sender could post a removed request again, to lose them."""

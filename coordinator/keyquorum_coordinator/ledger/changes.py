@@ -6,6 +6,7 @@ The coordinator does not judge changes. Custodians do, each by the ledger alone.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import secrets
 import time
@@ -43,6 +44,7 @@ _SMALL: Final = 1 << 16
 _LOOK_UP_SECONDS: Final = 0.25
 _STATUS_SECONDS: Final = 2.0
 _SETTLE_PAUSES: Final = (0.0, 0.1, 0.5, 1.5)
+_SETTLE_OFFERS_SECONDS: Final = 2.0
 _OFFERS_SECONDS: Final = 10.0
 
 _log = logger()
@@ -137,7 +139,8 @@ class Changes:
         for pause in _SETTLE_PAUSES:  # another round of cosigning may still be on its way to the custodians
             await asyncio.sleep(pause)
             if pause == _SETTLE_PAUSES[-2]:  # after a new roster, a decision can need the custodians' own changes
-                await self.take_offers()
+                with contextlib.suppress(TimeoutError):  # a liar could hang, or offer thousands
+                    await asyncio.wait_for(self.take_offers(), _SETTLE_OFFERS_SECONDS)
             await self._witnesses.decide()
             question = Question(secrets.token_hex(16), changes=(digest,))
             statements = await asyncio.to_thread(self.verified, question, await self.ask(question))
