@@ -210,9 +210,9 @@ class Board:
     def _require_not_removed(self, name: str, digest: str) -> None:
         """A restored board has an older list. A member that was removed since could get a new certificate by it."""
         roster = self.register.roster
-        used, _, admitted = self._last_list(roster.cluster_id if roster else "")
-        version = self.listed.version if self.listed else 0
-        if version < used and admitted.get(name) != digest:
+        used, used_digest, admitted = self._last_list(roster.cluster_id if roster else "")
+        is_behind = self.listed is None or (self.listed.version <= used and self.listed.digest != used_digest)
+        if used_digest and is_behind and admitted.get(name) != digest:
             raise RefusedError(Reason.APPROVAL, "the operators have not admitted this request in their last list")
 
     def _keep_refusals(self, register: Register) -> None:

@@ -140,7 +140,8 @@ class Changes:
             await asyncio.sleep(pause)
             if pause == _SETTLE_PAUSES[-2]:  # after a new roster, a decision can need the custodians' own changes
                 with contextlib.suppress(TimeoutError):  # a liar could hang, or offer thousands
-                    await asyncio.wait_for(self.take_offers(), _SETTLE_OFFERS_SECONDS)
+                    async with asyncio.timeout(_SETTLE_OFFERS_SECONDS):
+                        await self.take_offers()
             await self._witnesses.decide()
             question = Question(secrets.token_hex(16), changes=(digest,))
             statements = await asyncio.to_thread(self.verified, question, await self.ask(question))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -42,7 +43,7 @@ def as_of_now(seat: CeremonySeat, request: ApprovalRow) -> ApprovalRow:
     return replace(request, difference=tuple(lines))
 
 
-def difference(seat: CeremonySeat, plan: CeremonyPlan, *, is_for_newcomer: bool = False) -> list[str]:
+def difference(seat: CeremonySeat, plan: CeremonyPlan, newcomers: Collection[str] = ()) -> list[str]:
     """The changes, one per line: ``-`` marks what is there now, ``+`` what would replace it, ``!`` a warning."""
     key = f"key {plan.key_id}"
     lines = [f"{plan.kind}: {key} epoch {plan.epoch}, ordered {moment(plan.created_at)}"]
@@ -51,7 +52,7 @@ def difference(seat: CeremonySeat, plan: CeremonyPlan, *, is_for_newcomer: bool 
         return lines + _destroyed(seat, plan)
     if plan.kind is Kind.REPLACE:
         return lines + _replaced(seat, plan)
-    if is_for_newcomer:
+    if plan.target in newcomers:
         lines.append(f"+ {_who(seat.roster.custodian(plan.target))}")
         return [*lines, "! it has new keys, and gets seeds of this key from your custodian for the first time"]
     if plan.kind is Kind.REPAIR:
@@ -76,16 +77,17 @@ def difference(seat: CeremonySeat, plan: CeremonyPlan, *, is_for_newcomer: bool 
     ):
         if old != new:
             lines += [f"- {what}: {old}", f"+ {what}: {new}"]
-    return lines + _new_holders(seat, plan, before)
+    return lines + _new_holders(seat, plan, before, newcomers)
 
 
-def _new_holders(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan) -> list[str]:
+def _new_holders(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan, newcomers: Collection[str]) -> list[str]:
     """The fingerprints that the admin must compare: all of them, if this custodian lacks the earlier roster."""
     is_known = seat.keystore.roster_payload(before.roster_digest) is not None
     earlier = seat.certificates.roster(before.roster_digest).custodians if is_known else ()
     held = {(each.id, each.identity) for each in earlier if each.id in before.quorum.ids}
     present = (each for each in seat.roster.custodians if each.id in plan.quorum.ids)
-    return [f"+ {_who(each)}" for each in present if (each.id, each.identity) not in held]
+    # A rotation can have certified new keys without any admin.
+    return [f"+ {_who(each)}" for each in present if each.id in newcomers or (each.id, each.identity) not in held]
 
 
 def _destroyed(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:

@@ -168,17 +168,27 @@ class Rebuilding:
 
     async def is_for_newcomer(self, plan: CeremonyPlan) -> bool:
         """Whether a repair is this custodian's first gift to keys that have joined the key in a rotation."""
-        seat = self._seat
-        if plan.kind is not Kind.REPAIR or plan.target == seat.me:
+        if plan.kind is not Kind.REPAIR or plan.target == self._seat.me:
             return False
+        return await self._is_new(plan.target, plan, if_unknown=False)
+
+    async def newcomers(self, plan: CeremonyPlan) -> list[str]:
+        """The holders of a renewed key whose keys this custodian's admin may never have approved."""
+        if plan.kind is not Kind.GENERATE or plan.is_first:
+            return []
+        return [name for name in plan.quorum.ids if await self._is_new(name, plan, if_unknown=True)]
+
+    async def _is_new(self, name: str, plan: CeremonyPlan, *, if_unknown: bool) -> bool:
+        """Whether ``name`` has changed its keys since the key's last *generate*, and has had no gift since."""
+        seat, rosters = self._seat, self._rosters_with_keys_of(name)
         for gift in seat.keystore.gifts_of(plan.key_id):
             earlier = CeremonyPlan.parse(gift.plan)
-            if earlier.target == plan.target and self._has_same_keys(plan.target, earlier):
+            if earlier.target == name and earlier.roster_digest in rosters:
                 return False
-        row = seat.keystore.epoch(plan.key_id, plan.epoch)
+        row = seat.keystore.epoch_before(plan.key_id, plan.epoch + 1)
         while row is not None:
             made = (await seat.work(peek_certificate, row.certificate)).plan
-            if not self._has_same_keys(plan.target, made):
+            if made.roster_digest not in rosters:
                 return True
             # Admins approve the holders of a renewed key. A canary protects nothing.
             if made.kind is Kind.GENERATE or made.policy.canary:
@@ -187,12 +197,20 @@ class Rebuilding:
             if seat.certificates.roster(made.roster_digest).version == 1:
                 return False
             row = seat.keystore.epoch_before(plan.key_id, row.epoch)
-        return False
+        return if_unknown
 
-    def _has_same_keys(self, name: str, earlier: CeremonyPlan) -> bool:
-        """Whether the roster of an earlier plan has the present keys of this custodian."""
-        now, then = self._seat.roster.custodian(name), self._seat.certificates.roster(earlier.roster_digest)
-        return any(each.id == name and now.has_keys_of(each) for each in then.custodians)
+    def _rosters_with_keys_of(self, name: str) -> set[str]:
+        """The digests of the last rosters that all have the present keys of this custodian."""
+        seat, found = self._seat, set[str]()
+        now, digest = seat.roster.custodian(name), seat.roster_digest
+        while seat.keystore.roster_payload(digest) is not None:
+            roster = seat.certificates.roster(digest)
+            # Operators could bring back keys that were replaced after a theft.
+            if not any(each.id == name and now.has_keys_of(each) for each in roster.custodians):
+                break
+            found.add(digest)
+            digest = roster.previous
+        return found
 
     async def propose(self, row: CeremonyRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan. The target generates a key for this ceremony, and returns its signed request; co-holders

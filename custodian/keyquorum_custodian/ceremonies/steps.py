@@ -240,7 +240,8 @@ class Steps:
         if self._approvals.automatic(kind):
             return
         if self._keystore.approval(plan.ceremony_id) is None:
-            lines = difference(self._seat, plan, is_for_newcomer=is_for_newcomer)
+            newcomers = [plan.target] if is_for_newcomer else await self._rebuilding.newcomers(plan)
+            lines = difference(self._seat, plan, newcomers)
             with self._keystore.transaction():
                 if fresh:
                     self._keystore.insert_ceremony(row, self._seat.now())

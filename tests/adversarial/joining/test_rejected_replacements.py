@@ -30,6 +30,7 @@ from tests.support.custodian import build_committee, new_roster
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import FIVE, open_committee
+from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import asked, next_roster, vouch
 
 NEW = "is-1"
@@ -107,19 +108,6 @@ def test_a_rejected_replacement_gets_no_seeds_by_a_rotation_and_a_repair(tmp_pat
         refused(Reason.APPROVAL, repair(committee, 2 + rotations).restore)
 
 
-def test_one_approval_is_enough_for_later_repairs(tmp_path):
-    with replaced(tmp_path, 5) as committee:
-        rotate_without_it(committee)
-        first = repair(committee, 3)
-        for name in others(committee):
-            approve(committee, name, first.envelope, first.certificate)
-        first.restore()
-        committee.clock.now += 61
-        rotate_without_it(committee)
-        repair(committee, 4).restore()
-        assert derived(committee, 4)
-
-
 async def test_an_honest_coordinator_repairs_no_replacement_without_admins(tmp_path):
     committee = build_committee(tmp_path / "committee", FIVE, {"at_least": 3})
     committee.open_all()
@@ -145,3 +133,70 @@ def test_no_order_calls_a_real_key_a_canary(tmp_path):
         replacement = Rebuild(committee, "key-1", 2, NEW, kind=Kind.REPLACE, policy=false)
         for order in (replacement, Destroy(committee, "key-1", 2, policy=false)):
             assert "policy" in refused(Reason.CEREMONY, order.propose_one, "ch-1").message
+
+
+def approved(committee, rebuild):
+    for name in committee.ids:
+        approve(committee, name, rebuild.envelope, rebuild.certificate)
+    rebuild.restore()
+
+
+def settle(committee):
+    """Only the admin of NEW approves anything."""
+    vouch(committee)
+    approvals = committee.nodes[NEW].ceremonies.approvals
+    for row in approvals.pending():
+        approvals.decide(row.request_id, row.subject, approve=True)
+    vouch(committee)
+    committee.clock.now += 61
+
+
+@pytest.mark.parametrize(("size", "rotate"), [(5, rotate_without_it), (3, rotate_with_copied_commitments)])
+def test_a_renewal_shows_the_keys_of_a_rejected_replacement(tmp_path, size, rotate):
+    with replaced(tmp_path, size) as committee:
+        reject_replacement(committee)
+        rotate(committee)
+        renewal = Make.rotate(committee, "key-1", kind=Kind.GENERATE)
+        for name in committee.ids:
+            approve(committee, name, renewal.envelope)
+        enter(committee, renewal.confirm().certificate)
+        assert derived(committee, 4)
+        shown = "\n".join(committee.nodes["ch-1"].keystore.approval(renewal.id).difference)
+        assert committee.roster.custodian(NEW).identity.fingerprint in shown, shown
+
+
+def test_stolen_keys_that_return_to_the_roster_need_the_admins_again(tmp_path):
+    with replaced(tmp_path / "cluster", 5) as committee:
+        rotate_without_it(committee)
+        approved(committee, repair(committee, 3))
+        stolen = committee.roster.custodian(NEW)
+        committee.close()
+        shutil.move(committee.directory(NEW), tmp_path / "thief")
+        next_roster(committee, replace=NEW)
+        between = committee.roster.version, committee.roster_envelope
+        settle(committee)
+        rotate_without_it(committee)
+        approved(committee, repair(committee, 4))
+
+        committee.close()
+        shutil.rmtree(committee.directory(NEW))
+        shutil.move(tmp_path / "thief", committee.directory(NEW))
+        enrol(committee, stolen)
+        (committee.directory(NEW) / "rosters" / f"{between[0]}.json").write_bytes(between[1])
+        committee.ledger.enter(committee.roster_envelope)
+        for name in committee.ids:
+            committee.open(name, shown=False)
+        settle(committee)
+        rotate_without_it(committee)
+        refused(Reason.APPROVAL, repair(committee, 5).restore)
+
+
+def test_approved_keys_need_no_admin_after_another_roster(tmp_path):
+    with replaced(tmp_path, 5) as committee:
+        rotate_without_it(committee)
+        approved(committee, repair(committee, 3))
+        next_roster(committee)
+        settle(committee)
+        rotate_without_it(committee)
+        repair(committee, 4).restore()
+        assert derived(committee, 4)
