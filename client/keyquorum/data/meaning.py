@@ -9,6 +9,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_of
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
+from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owners import (
     DataSetValue,
     ended,
@@ -60,6 +61,9 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
         raise no_data_set(name)
     elif stated.means != header.digest:
         raise means_another(name, stated.means, header)
+    # A kept push could be from a fork, in which it has never met the push or removal that the ledger has decided.
+    if stated.means != statements.newest(topic).means:
+        raise _lost_push(name)
     if about.owner == me.name and about.owner_identity != me.owner_identity:
         # A transfer could give the name back to a data set that another identity has replaced or removed.
         await require_undisputed(changes, about, header.digest, me.owner_identity)
@@ -74,7 +78,7 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
         some = [(each, _topic(each)) for each in shown[first : first + MAX_ASKED]]
         try:
             statements = (await changes.ask({topic for _, topic in some})).statements
-            doubted += [each.name for each, topic in some if statements.latest(topic).means != each.digest]
+            doubted += [each.name for each, topic in some if _meanings(statements, topic) != {each.digest}]
         except UnavailableError:  # a list must be possible while custodians are away
             doubted += [each.name for each, _ in some]
     if doubted:
@@ -109,6 +113,11 @@ def require_same_key(value: DataSetValue, header: DataSetHeader) -> None:
         message = f"this header of {value.name} is for another key than the ledger names"
         step = "Use the file that was sealed. If the store has this header, tell the coordinator's admin."
         raise RefusedError(Reason.UNKNOWN_KEY, message, expected=value.key_id, actual=header.key_id, next_step=step)
+
+
+def _meanings(statements: Statements, topic: Topic) -> set[str]:
+    """What the name means in the ledger, and in a change that custodians keep from a lost one."""
+    return {statements.newest(topic).means, statements.latest(topic).means}
 
 
 def _topic(about: Description) -> Topic:
@@ -167,6 +176,14 @@ def no_data_set(name: str) -> StateError:
         Reason.NOT_FOUND,
         f"data set {name} was removed, or its push did not end",
         next_step="Its owner must push it again, with `keyquorum data push`.",
+    )
+
+
+def _lost_push(name: str) -> RefusedError:
+    return RefusedError(
+        Reason.DIGEST,
+        f"a continuation of the ledger has left out this push of {name}",
+        next_step="Its owner must push the right data set again, or remove the name.",
     )
 
 

@@ -83,8 +83,9 @@ def require_no_listed_third(
     name, lists = transfer.owner, (bulletins.last(ADMITTED), *(each.value for each in bulletins.upcoming(ADMITTED)))
     requests = {request for each in lists for listed, request in each or () if listed == name}
     # The name's last request can be listed again without a new mark, so its return would not cancel the transfer.
-    if last := changes.newest(renamed(name)) or changes.newest(first_named(name)):
-        requests.add(last.means)
+    for state in (changes, changes.without_kept()):  # a mark from a lost fork must not hide the log's own
+        marks = state.restricting(renamed(name)) or state.restricting(first_named(name))
+        requests.update(each.means for each in marks)
     for request in requests:
         if identities.is_known(request):
             fingerprint = identities.of(request)

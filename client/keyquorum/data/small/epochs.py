@@ -142,10 +142,10 @@ class Epochs:
         return [limit for holders in chains for limit in await self._oldest_in(holders)]
 
     async def _oldest_in(self, holders: Sequence[PublicIdentity]) -> list[int]:
-        """The limit in the newest change, and in the decided one."""
+        """The limit in a kept change, in the newest one, and in the decided one."""
         topics = [cipher_topic(each, self._scope.owner, self._scope.key_id, self._scope.name) for each in holders]
         statements = (await self._changes.read(topics)).statements
-        reads = statements.latest, statements.decided
+        reads = statements.latest, statements.newest, statements.decided
         return [int(next((each.means for each in map(read, topics) if each.means), 1)) for read in reads]
 
     async def require_permitted(self, epoch: int) -> None:
