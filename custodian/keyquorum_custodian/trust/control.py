@@ -61,9 +61,20 @@ class Control:
         self._owners = owners
         self._changes = changes
 
+    def _in_log(self) -> Control:
+        """The same rules without the marks that are kept from lost logs. Those can hide the log's own chains."""
+        return Control(self._owners, self._changes.without_kept())
+
     def identity(self, name: str) -> PublicIdentity:
         """The one identity that may sign for this name now. Raises ``UNKNOWN_OWNER`` and ``LEDGER_UNWITNESSED``."""
         steps = self._steps_of(name)
+        known = self._at_end_of(name, steps)
+        # A kept mark could name a chain that the log has displaced.
+        if steps and (in_log := self._at_end_of(name, self._in_log()._steps_of(name))) != known:
+            raise _of_another(name, known, in_log)
+        return known
+
+    def _at_end_of(self, name: str, steps: _Steps) -> PublicIdentity:
         self._require_decided(steps)
         last = steps[-1][0] if steps else None
         known = self.person(name if last is None else last.heir)
@@ -88,10 +99,13 @@ class Control:
 
     def earlier(self, name: str) -> list[PublicIdentity]:
         """The retired identities that had this name."""
-        return [each for chain in self.earlier_by_chain(name) for each in chain]
+        return [each for chain in self._chains(name, "") for each in chain]
 
     def holders(self, name: str) -> list[PublicIdentity]:
         """The identity that controls this name, and the retired ones before it in the name's chains."""
+        return list(dict.fromkeys([*self._holders(name), *self._in_log()._holders(name)]))
+
+    def _holders(self, name: str) -> list[PublicIdentity]:
         present = self.identity(name)
         givers = follow(walk_givers(name, present.fingerprint), self._changes.newest)
         return [present, *self._retired_in(givers)]
@@ -99,7 +113,10 @@ class Control:
     def rivals(self, name: str, signer: PublicIdentity) -> list[tuple[PublicIdentity, int]]:
         """The holders that could have this name while their commands did not reach what ``signer`` has signed. Each
         comes with the leaf at which its chain has joined the signer's."""
-        holders, own = self.holders(name), self._arrivals(signer)
+        return list(dict.fromkeys([*self._rivals(name, signer), *self._in_log()._rivals(name, signer)]))
+
+    def _rivals(self, name: str, signer: PublicIdentity) -> list[tuple[PublicIdentity, int]]:
+        holders, own = self._holders(name), self._arrivals(signer)
         since = dict[str, int]()
         for holder in holders:
             for step, mark in self._steps_from(holder):
@@ -121,6 +138,10 @@ class Control:
 
     def earlier_by_chain(self, name: str, heir: str = "") -> list[list[PublicIdentity]]:
         """The retired identities in each chain that leads to this fingerprint or the last heir, the latest first."""
+        chains = self._chains(name, heir)
+        return chains + [each for each in self._in_log()._chains(name, heir) if each not in chains]
+
+    def _chains(self, name: str, heir: str) -> list[list[PublicIdentity]]:
         return [self._retired_in(each) for each in follow(walk_holders(name, heir), self._changes.newest)]
 
     def _retired_in(self, chain: Sequence[str]) -> list[PublicIdentity]:
@@ -220,9 +241,8 @@ class Control:
             # Under a false name, the real owner would not notice the transfer. An heir would be bound to that name.
             if (named := names.get(identity.fingerprint, other)) != other:
                 raise RefusedError(Reason.UNKNOWN_OWNER, f"this identity is that of {other}, not of {named}")
-        step = Step(name, transfer.heir, transfer.heir_fingerprint, transfer.by_operators)
         # A quorum has vouched for this step in a lost log. No one controls the name until it is repeated.
-        if any(each.means == str(step) for each in self._changes.restricting(retired(transfer.identity.fingerprint))):
+        if self._is_repeated(transfer):
             return
         # The heir could be a key that no one has admitted.
         if transfer.heir != name and self.identity(transfer.heir).fingerprint != transfer.heir_fingerprint:
@@ -232,6 +252,11 @@ class Control:
         # Anyone can sign a transfer with its own keys and a known owner's name.
         elif self.identity(name) != transfer.identity:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{name} has another identity")
+
+    def _is_repeated(self, transfer: Transfer) -> bool:
+        step = Step(transfer.owner, transfer.heir, transfer.heir_fingerprint, transfer.by_operators)
+        marks = self._changes.restricting(retired(transfer.identity.fingerprint))
+        return any(each.means == str(step) for each in marks)
 
     def is_accepted(self, transfer: Bulletin) -> bool:
         """Whether the heir's acceptance of this transfer is in the ledger."""
@@ -243,6 +268,12 @@ class Control:
 
     def require_no_third(self, transfer: Transfer) -> None:
         """No one but the two identities in a transfer controls its name."""
+        self._require_no_third(transfer)
+        # A kept transfer leaves the name without an owner here, although the log has one.
+        if not self._is_repeated(transfer):
+            self._in_log()._require_no_third(transfer)
+
+    def _require_no_third(self, transfer: Transfer) -> None:
         try:
             present = self.identity(transfer.owner)
         except KeyquorumError:

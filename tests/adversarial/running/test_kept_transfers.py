@@ -1,0 +1,157 @@
+"""A change that is kept from a lost fork hides nothing that the ledger has decided."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.data.meaning import warn_of_other_meanings
+from keyquorum.data.small.epochs import Epochs
+from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import RefusedError, StateError
+from keyquorum_core.job.service import revocation_id
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_custodian.release.rights import Rights
+from keyquorum_custodian.release.services import require_in_force
+from keyquorum_custodian.release.slots import check_slots
+from keyquorum_custodian.trust.members import require_no_listed_third
+from tests.adversarial.coordinator.test_nothing_to_change import FIRST, SECOND, Coordinator
+from tests.adversarial.ledger.test_continuations import last
+from tests.adversarial.running import test_kept_from_a_fork
+from tests.adversarial.running.test_kept_from_a_fork import CUT_OFF, HONEST, LIAR, decide_beside_a_fork, push
+from tests.support.scenes.changes import acceptance, owners_change
+from tests.support.scenes.transitions import DAY, approve, continue_log, enter_offers, serving, vouch
+
+c = test_kept_from_a_fork.c
+
+
+def session_of(c):
+    return SimpleNamespace(changes=lambda _: Coordinator(c))
+
+
+def limit(c, keys, oldest):
+    value = CipherValue(owner="alice", identity=keys.identity.public, key_id="key-1", name="notes", oldest=oldest)
+    return owners_change(c, keys.identity, value)
+
+
+def recover(c, giver, heir, readers):
+    """Operators transfer the name alice. Returns the words of ``readers``, after the waiting period."""
+    value = Transfer("alice", giver.identity.public, "alice", heir.identity.public.fingerprint, True)
+    content = sign_bulletin(value.change(c.roster, int(c.clock())), [c.operator.identity])
+    c.ledger.enter(content)
+    c.ledger.enter(acceptance(c, heir, content))
+    for _ in range(16):
+        vouch(c, readers, ["w1"])
+        words = {name: c.nodes[name].waiting.offers() for name in readers}
+        c.clock.now += DAY // 2
+    return {name: word for name, (word,) in words.items()}
+
+
+def recover_beside_a_fork(c, first, second):
+    """Both identities pass to alice. In one custodian's fork, another word has ended the first transfer."""
+    words = recover(c, first, c.owner, c.ids)
+    c.ledger.enter(words[LIAR])
+    fork = c.ledger.fork(c.ledger.size)
+    fork.enter(words[CUT_OFF])
+    vouch(c, [CUT_OFF], log=fork)
+    c.ledger.enter(words[HONEST])
+    for word in recover(c, second, c.owner, [HONEST, LIAR]).values():
+        c.ledger.enter(word)
+    rejoin(c)
+
+
+def rejoin(c):
+    vouch(c, [HONEST, LIAR], ["w1"])
+    continue_log(c, last(c.ledger), c.ledger.contents)
+    vouch(c)
+    approve(c.nodes[CUT_OFF], "continuation")
+    vouch(c)
+    enter_offers(c, *c.ids)
+    c.clock.now += 3 * DAY
+    vouch(c)
+    assert serving(c) == set(c.ids)
+
+
+@pytest.fixture
+def earlier(c):
+    return [replace(c.owner, identity=Identity.generate()) for _ in range(2)]
+
+
+def test_a_forks_transfer_hides_no_inherited_limit(c, earlier):
+    c.ledger.enter(limit(c, earlier[1], 2))
+    recover_beside_a_fork(c, *earlier)
+    request = SimpleNamespace(owner="alice", key_id="key-1", name="notes", epoch=1, slot_count=1)
+    for node in (c.nodes[HONEST], c.nodes[CUT_OFF]):
+        request.owner_identity = node.control.identity("alice")
+        with pytest.raises(RefusedError, match="no longer allows epoch 1"):
+            check_slots(request, 2, node.changes, node.control, with_data=False)
+
+
+def test_a_forks_transfer_brings_back_no_revoked_service(c, earlier):
+    (first, second), subject, now = (each.identity for each in earlier), bytes(32), int(c.clock())
+    listed = ListedService(revocation_id(subject), now + 30 * DAY)
+    value = ServiceValue(owner="alice", identity=first.public, name="model", services=(listed,))
+    c.ledger.enter(owners_change(c, first, value))
+    c.ledger.enter(owners_change(c, second, Withdrawal(owner="alice", identity=second.public, ends=(listed.id,))))
+    recover_beside_a_fork(c, *earlier)
+    service = SimpleNamespace(name="model", listed=True)
+    manifest = SimpleNamespace(owner="alice", owner_identity=first.public, issued_at=now, service=service)
+    for node in (c.nodes[HONEST], c.nodes[CUT_OFF]):
+        node.control.require_signature("alice", first.public, node.withdrawn.current())
+        with pytest.raises(RefusedError, match="revoked"):
+            require_in_force(manifest, subject, Rights(node.changes, node.gate.revoked_grants), node.control)
+
+
+def test_a_forks_transfer_lets_no_operators_take_a_present_owners_name(c, earlier):
+    words, fork = recover(c, c.owner, earlier[0], c.ids), c.ledger.fork(c.ledger.size)
+    for word in words.values():
+        fork.enter(word)
+    vouch(c, [CUT_OFF], log=fork)
+    giver = c.owner.identity
+    c.ledger.enter(sign_bulletin(Transfer("alice", giver.public).change(c.roster, int(c.clock())), [giver]))
+    rejoin(c)
+    theft = Transfer("alice", earlier[1].identity.public, "alice", "d" * 64, by_operators=True)
+    for node in (c.nodes[HONEST], c.nodes[CUT_OFF]):
+        with pytest.raises(RefusedError, match="alice has another identity"):
+            node.control.require_credible(theft)
+
+
+@pytest.mark.parametrize("shown", [FIRST, SECOND], ids=["kept", "decided"])
+def test_a_list_warns_of_a_name_that_a_fork_disputes(c, caplog, shown):
+    decide_beside_a_fork(c, push(c, SECOND), push(c, FIRST))
+    about = SimpleNamespace(name="cohort", owner_identity=c.owner.identity.public, digest=shown)
+    asyncio.run(warn_of_other_meanings(session_of(c), [about]))
+    assert "what these names mean: cohort" in caplog.text
+
+
+def test_a_forks_limit_hides_no_undecided_higher_one(c):
+    decided = limit(c, c.owner, 1)
+    value = replace(CipherValue.of(decided), oldest=3)
+    higher = owners_change(c, c.owner.identity, value, replaces=name_of(decided).digest)
+    decide_beside_a_fork(c, decided, limit(c, c.owner, 2))
+    c.ledger.enter(higher)
+    for name in c.ids:
+        vouch(c, [name])
+    scope = SimpleNamespace(owner="alice", key_id="key-1", name="notes")
+    with pytest.raises(StateError, match="may no longer decrypt"):
+        asyncio.run(Epochs(session_of(c), scope, c.owner.identity.public).require_permitted(2))
+
+
+def test_a_forks_list_of_members_hides_no_listed_owner(c):
+    """No present list has the name, so only the marks say who had it last."""
+
+    def members(request):
+        now, body = int(c.clock()), {"owner alice": request}
+        change = Bulletin(c.cluster, "members", 1, now, now + 9 * DAY, body, cluster_id=c.roster.cluster_id)
+        return sign_bulletin(change, [c.operator.identity])
+
+    decide_beside_a_fork(c, members(SECOND), members(FIRST))
+    giver, no_lists = c.owner.identity.public, SimpleNamespace(last=lambda _: None, upcoming=lambda _: ())
+    identities = SimpleNamespace(is_known=bool, of={FIRST: giver.fingerprint, SECOND: "c" * 64}.get)
+    transfer = Transfer("alice", giver, "bob", "d" * 64)
+    with pytest.raises(RefusedError, match="the last listed alice"):
+        require_no_listed_third(no_lists, c.nodes[CUT_OFF].changes, None, identities, transfer)

@@ -1,0 +1,67 @@
+"""An owner can repeat a push that a continuation has left out. The client, coordinator and custodians are real."""
+
+import asyncio
+import time
+
+from keyquorum.data.listing import Listing
+from keyquorum_coordinator.config import load_config
+from keyquorum_coordinator.ledger.restoring import continuing
+from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_core.errors import Reason
+from keyquorum_core.leaves.types import Change
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster
+from tests.adversarial.transitions.test_overlapping_commands import delay
+from tests.adversarial.transitions.test_stored_names import sealed
+from tests.integration.worker import test_inherited_services
+from tests.support.scenes.transitions import approve, withhold_decisions
+
+older, owners = test_inherited_services.older, test_inherited_services.owners
+
+
+async def lose_the_push(scene, monkeypatch):
+    """The coordinator continues the ledger without the last push, and ignores the custodians' copies of it."""
+    config, changes, copied = scene.running.config, type(scene.running.server.changes), continuing._changes
+    (_, lost), append = next(scene.committee.nodes["ch-1"].changes.valid(["data-set"], 0)), changes.append
+    content = lost.content
+
+    async def nothing(*_):
+        pass
+
+    async def append_others(self, offered, **how):
+        if offered != content:
+            await append(self, offered, **how)
+
+    def copy_others(*given):
+        return [each for each in copied(*given) if Change.parse(each[1]).kind != "data-set"]
+
+    monkeypatch.setattr(changes, "append", append_others)
+    monkeypatch.setattr(continuing, "_changes", copy_others)
+    monkeypatch.setattr("keyquorum_coordinator.ledger.changes.enter_lost_changes", nothing)
+    await scene.stop()
+    jobs = Database(make_engine(config.database_url))
+    made = continuing.continue_log(config, jobs, now=int(time.time()), anyway=True)
+    jobs.close()
+    scene.running.config = load_config(config.directory)
+    with monkeypatch.context() as patch:
+        patch.setattr(scene, "stop", nothing)
+        await next_roster(scene, log_key=made.keys)
+    for node in scene.committee.nodes.values():
+        approve(node, "continuation")
+    await scene.running.server.changes.take_offers(decide=True)
+    await asyncio.sleep(2)  # the next push needs a date after the approvals
+    await scene.running.server.changes.take_offers(decide=True)
+
+
+async def test_the_same_file_can_be_pushed_after_a_lost_push(owners, monkeypatch):
+    async def withhold():
+        withhold_decisions(owners.committee)
+
+    async with connect(owners.scene) as client:
+        path = await sealed(owners, client)
+        delay(monkeypatch, Listing, "name", withhold)
+        pushed = await client.data_push(path)
+    await lose_the_push(owners.scene, monkeypatch)
+    async with connect(owners.scene) as client:
+        await fails(Reason.DIGEST, client.data_set("scans"))
+        await client.data_push(path)
+        assert (await client.data_set("scans")).digest == pushed.digest
