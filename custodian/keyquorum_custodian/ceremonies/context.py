@@ -166,9 +166,9 @@ class CeremonySeat:
 
     def imported(self, key_id: str) -> int:
         """The number of the epoch that the ledger has imported as the key's newest, or 0."""
-        found = self.changes.newest(old_key(key_id))
+        found = self.changes.restricting(old_key(key_id))
         # Without a digest, the number can be the invention of one custodian.
-        return int(found.means.partition("/")[0]) if found is not None and "/" in found.means else 0
+        return max((int(each.means.partition("/")[0]) for each in found if "/" in each.means), default=0)
 
     def newest_number(self, key_id: str) -> int:
         """The key's earlier epochs are retired, also if this custodian lacks that one."""

@@ -116,5 +116,4 @@ class OlderEpochs:
         if (row := self._keystore.epoch(key_id, int(epoch))) is not None and row.state != DESTROYED:
             return True
         # Before the upgrade, a coordinator could keep an erasure from all honest custodians but this one.
-        imported = self._changes.newest(old_epoch(name))
-        return imported is not None and imported.means.endswith(HELD)
+        return any(each.means.endswith(HELD) for each in self._changes.restricting(old_epoch(name)))

@@ -37,9 +37,12 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
 
 
 def _oldest(request: KeyRequest, holders: list[PublicIdentity], changes: Changes) -> int:
-    """The limit of the first of these identities that has set one, or 0."""
-    topics = [cipher_topic(each, request.owner, request.key_id, request.name) for each in holders]
-    newest = next(filter(None, map(changes.restricting, topics)), [])
-    limits = *newest, next(filter(None, map(changes.decided, topics)), None)
-    # A higher limit counts from its leaf on. A lower one must be decided, because a fork could open old data.
-    return max((int(each.means) for each in limits if each), default=0)
+    """The highest limit of these identities, up to the first one that has a decided limit. 0 if there is none."""
+    limits = [0]
+    for holder in holders:
+        topic = cipher_topic(holder, request.owner, request.key_id, request.name)
+        limits += (int(each.means) for each in changes.restricting(topic))
+        # A higher limit counts from its leaf on. A lower one must be decided, because a fork could open old data.
+        if (decided := changes.decided(topic)) is not None:
+            return max(int(decided.means), *limits)
+    return max(limits)

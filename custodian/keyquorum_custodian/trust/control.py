@@ -162,9 +162,10 @@ class Control:
 
     def leads_to(self, earlier: str, later: str) -> bool:
         """Whether the fingerprint ``later`` is ``earlier``, or one of its heirs."""
-        return later == earlier or any(
-            step.heir_fingerprint == later for step, _ in steps_from(earlier, self._changes.newest)
-        )
+        if later == earlier:
+            return True
+        views = self._changes.without_kept(), self._changes  # a kept step gives no right
+        return all(later in (step.heir_fingerprint for step, _ in steps_from(earlier, each.newest)) for each in views)
 
     def has_held(self, name: str, identity: PublicIdentity) -> bool:
         """Whether this identity had the name, or had inherited it, when it was retired."""
@@ -174,6 +175,10 @@ class Control:
 
     def awaits_file(self, name: str, identity: PublicIdentity) -> bool:
         """Whether this identity has inherited the name and keeps it, while the file here still has a retired one."""
+        # A kept mark could name a chain that the log has displaced.
+        return self._awaits_file(name, identity) and self._in_log()._awaits_file(name, identity)
+
+    def _awaits_file(self, name: str, identity: PublicIdentity) -> bool:
         steps = self._steps_of(name)
         if not steps or (steps[-1][0].heir, steps[-1][0].heir_fingerprint) != (name, identity.fingerprint):
             return False
@@ -270,8 +275,7 @@ class Control:
         """No one but the two identities in a transfer controls its name."""
         self._require_no_third(transfer)
         # A kept transfer leaves the name without an owner here, although the log has one.
-        if not self._is_repeated(transfer):
-            self._in_log()._require_no_third(transfer)
+        self._in_log()._require_no_third(transfer)
 
     def _require_no_third(self, transfer: Transfer) -> None:
         try:

@@ -142,11 +142,16 @@ class Epochs:
         return [limit for holders in chains for limit in await self._oldest_in(holders)]
 
     async def _oldest_in(self, holders: Sequence[PublicIdentity]) -> list[int]:
-        """The limit in a kept change, in the newest one, and in the decided one."""
+        """The kept, newest and decided limits of these identities, up to the first one that has a decided limit."""
         topics = [cipher_topic(each, self._scope.owner, self._scope.key_id, self._scope.name) for each in holders]
         statements = (await self._changes.read(topics)).statements
-        reads = statements.latest, statements.newest, statements.decided
-        return [int(next((each.means for each in map(read, topics) if each.means), 1)) for read in reads]
+        limits = list[int]()
+        for topic in topics:
+            stated = statements.latest(topic), statements.newest(topic), statements.decided(topic)
+            limits += (int(each.means) for each in stated if each.means)
+            if stated[-1].means:
+                return limits
+        return [*limits, 1]
 
     async def require_permitted(self, epoch: int) -> None:
         """Raises ``KEY_STATE`` if a quorum states a later oldest epoch."""
