@@ -80,7 +80,7 @@ DEFENCES = {
         "unlisted_grants", HIDDEN, Rights.require_grant, "restricting(topic)", "restricting(topic)[-1:]",
         "push, continue, sign",
     ),
-    "each oldest epoch counts": ("ciphers", HIDDEN, _oldest, "*newest,", "*newest[-1:],", ONCE),
+    "each oldest epoch counts": ("ciphers", HIDDEN, _oldest, "restricting(topic)", "restricting(topic)[-1:]", ONCE),
     "each erasure counts": ("erasures", HIDDEN, CeremonySeat.require_not_erased, "epoch)))", "epoch))[-1:])", ONCE),
     "each certificate counts": (
         "certificates", UNDONE, CeremonySeat.span, "(key_id)))", "(key_id))[:2])",

@@ -161,8 +161,11 @@ class CeremonySeat:
 
     def span(self, key_id: str) -> Span:
         """The key's epochs in the ledger, decided or not."""
-        spans = (Span.parse(each.means) for each in self.changes.restricting(key_topic(key_id)))
-        return max(spans, key=lambda each: each.last, default=Span())
+        spans = tuple(Span.parse(each.means) for each in self.changes.restricting(key_topic(key_id)))
+        if not spans:
+            return Span()
+        # A kept certificate could begin later, and let an invented older epoch have a number of the log.
+        return Span(min(each.first for each in spans), max(each.last for each in spans))
 
     def imported(self, key_id: str) -> int:
         """The number of the epoch that the ledger has imported as the key's newest, or 0."""

@@ -19,7 +19,8 @@ from keyquorum_core.ceremony.plan import (
     check_plan,
 )
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.epochs import key_topic
+from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.statement import MAX_ATTACHED
 from keyquorum_core.crypto.hpke import suite_available
 from keyquorum_core.encoding.names import MAX_EPOCHS, MAX_INTEGER
@@ -54,7 +55,7 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
         )
     newest = seat.keystore.newest_epoch(plan.key_id)
     _check_number(seat, plan, newest)
-    entered = seat.changes.newest(key_topic(plan.key_id))
+    entered = _last_entered(seat, plan.key_id)
     before = None if newest is None else await seat.certificate_of(newest)
     if entered is not None and (before is None or before.digest != entered.digest):
         before = await seat.read(peek_certificate, entered.content)
@@ -65,6 +66,14 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
     elif plan.is_first or len(signers) < seat.roster.operator_threshold:
         _check_skipped(seat, plan, signers)
     _check_room(seat, plan, signers)
+
+
+def _last_entered(seat: CeremonySeat, key_id: str) -> InForce | None:
+    """The key's highest certificate that is kept from a lost log, or else its newest one in the log."""
+    topic = key_topic(key_id)
+    # After several continuations, a plan could follow an older kept one, and return to its weaker policy.
+    kept = seat.changes.kept(topic.tag, MAX_INTEGER)
+    return max(kept, key=lambda each: Span.parse(each.means).last, default=seat.changes.newest(topic))
 
 
 def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
@@ -213,7 +222,7 @@ def _replaces_left_out(seat: CeremonySeat, plan: CeremonyPlan) -> bool:
     """Whether this custodian keeps a certificate that a new log lacks, and the plan follows that log's newest epoch.
     The certificate is void under the new roster, so the key could otherwise never have another epoch."""
     changes, topic = seat.changes, key_topic(plan.key_id)
-    kept = changes.newest(topic)
+    kept = _last_entered(seat, plan.key_id)
     if kept is None or changes.index_of(kept.digest) is not None:
         return False
     if (in_log := changes.at(topic.tag, MAX_INTEGER)) is not None:

@@ -56,7 +56,8 @@ class OlderEpochs:
         held, entries = {(each.key_id, each.epoch): each.certificate_digest for each in self._epochs.all()}, []
         for name, epoch in self._keystore.select("SELECT key_id, epoch FROM epochs"):
             where = str(name), number(epoch)
-            if self._is_entered(*where):
+            # A fork's certificate could keep this epoch out of the list, and so bring back the one before it.
+            if self._is_entered(*where, decided=True):
                 continue
             if where in held:
                 entries.append(f"{name}/{epoch}/{held[where]}{HELD}")
@@ -66,15 +67,16 @@ class OlderEpochs:
                 entries.append(f"{name}/{epoch}/{peek_certificate(row.certificate).digest}{seeds}")
         return tuple(sorted(entries))
 
-    def _is_entered(self, key_id: str, epoch: int) -> bool:
+    def _is_entered(self, key_id: str, epoch: int, *, decided: bool = False) -> bool:
         """Whether only a certificate in the ledger counts for this number."""
-        entered = self._changes.newest(key_topic(key_id))
-        return entered is not None and epoch >= Span.parse(entered.means).first
+        topic = key_topic(key_id)
+        entered = [self._changes.decided(topic)] if decided else self._changes.restricting(topic)
+        return any(each is not None and epoch >= Span.parse(each.means).first for each in entered)
 
     def require_confirmed(self, epoch: HeldEpoch) -> None:
         """Raises ``NO_QUORUM`` for an epoch from before the ledger's say, unless it was imported as the newest."""
         changes = self._changes
-        if not changes.cluster_id or self._is_entered(epoch.key_id, epoch.epoch):
+        if not changes.cluster_id or self._is_entered(epoch.key_id, epoch.epoch, decided=True):
             return
         imported = changes.newest(old_key(epoch.key_id))
         # This custodian may have missed a rotation, which a corrupt one then denies.

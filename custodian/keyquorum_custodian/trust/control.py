@@ -99,7 +99,9 @@ class Control:
 
     def earlier(self, name: str) -> list[PublicIdentity]:
         """The retired identities that had this name."""
-        return [each for chain in self._chains(name, "") for each in chain]
+        # A kept mark could name a chain that the log has displaced.
+        in_log = {each for chain in self._in_log()._chains(name, "") for each in chain}
+        return [each for chain in self._chains(name, "") for each in chain if each in in_log]
 
     def holders(self, name: str) -> list[PublicIdentity]:
         """The identity that controls this name, and the retired ones before it in the name's chains."""

@@ -151,7 +151,7 @@ def test_a_kept_mark_gives_a_former_heir_no_say(scene, left_out):
     assert control.is_retired(bob)
     assert not control.has_held("hospital", bob)
     assert bob not in control.earlier("hospital")
-    assert scene.hospital.identity.public in control.earlier("hospital")
+    assert (scene.hospital.identity.public in control.earlier("hospital")) is (left_out == "the recovery")
 
 
 def adds_grant(scene, lister, signer):

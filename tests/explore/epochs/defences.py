@@ -159,7 +159,7 @@ DEFENCES = {
     "it states imported certificates": Defence(
         OlderEpochs.stated, "if epoch and (imported", "if 0 and (imported", _NEWCOMER
     ),
-    "it states imported seeds": Defence(OlderEpochs.has_seeds, "imported.means.endswith(HELD)", "False", _NEWCOMER),
+    "it states imported seeds": Defence(OlderEpochs.has_seeds, "each.means.endswith(HELD)", "False", _NEWCOMER),
     "also after its own erasure": Defence(
         OlderEpochs.has_seeds,
         " and row.state != DESTROYED:\n        return True",
