@@ -42,7 +42,8 @@ def slots(scene, keys, new_data=False):
 def oldest(scene, keys):
     scope = SimpleNamespace(owner="dora", key_id="key-3", name="secrets")
     epochs = Epochs(session_of(scene, keys, scene.header), scope, keys.identity.public)
-    return asyncio.run(epochs._oldest(asyncio.run(epochs._holders())))
+    limits = asyncio.run(epochs._oldest(asyncio.run(epochs._holders())))
+    return [min(limits), max(limits)]
 
 
 def kept_back(scene, giver, heir, **more):
