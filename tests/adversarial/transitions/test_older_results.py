@@ -132,7 +132,7 @@ def unpack(site, tmp_path, monkeypatch, capsys):
     """Fetches and unpacks the result. Returns the command's JSON and its warnings."""
     committee, fetched = site.committee, tmp_path / "result.kqr"
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", PASSPHRASE)
-    monkeypatch.setattr(job_packed, "offline", lambda *_: (site.profile, committee.folder / "alice.key.json"))
+    monkeypatch.setattr(job_packed, "offline", lambda *_, **__: (site.profile, committee.folder / "alice.key.json"))
     monkeypatch.setattr(packing, "download", lambda _, job, kind, write, *more: write(site.artifacts[kind]))
 
     def both(receipts=None, cosigners=None, answering=None, **members):

@@ -162,6 +162,10 @@ def test_a_stolen_folder_is_worthless_after_one_command_and_work_goes_on(
     finally:
         thief.stop()
     cluster.start([cluster.custodians[VICTIM]])
+    # No admin has seen its new keys yet. Three of the four others have all its seeds.
+    eventually(lambda: bool(running.pending(OTHERS[0])), "the repair begins", 120)
+    assert not holds(running, "k1", 3, VICTIM)
+    running.approve(*OTHERS[:3])
     eventually(lambda: holds(running, "k1", 3, VICTIM), "the real one is repaired", 120)
 
 
