@@ -71,7 +71,8 @@ def test_altered_leaves(verifier):
     numbers = 0, 1, True, -1, 2**32, 2**40, 2**53 - 1, "1"
     words = "", "a" * 32, "a" * 48, "a" * 49, "a.b", "a_b", "a-", "1", "a\n"
     edits = [{name: each} for name in ("time", "version") for each in numbers] + [{"kind": each} for each in words]
-    assert True in agree(verifier, [(dumps(leaf | each), DATA["envelope"]) for each in edits])
+    verdicts = agree(verifier, [(dumps(leaf | each), DATA["envelope"]) for each in edits])
+    assert set(verdicts) == {True, False, "no leaf"}
 
 
 def test_other_encodings_of_a_signature(verifier):
@@ -83,9 +84,10 @@ def test_other_encodings_of_a_signature(verifier):
     for at in range(3248, 3309):  # the hints
         pairs += [(ed, ml[:at] + b"\xff" + ml[at + 1 :]), (ed, ml[:at] + ml[at : at + 2][::-1] + ml[at + 2 :])]
     pairs.append((ed, ml[:-60] + ml[-61:-7] + bytes(each + 1 for each in ml[-6:])))
-    assert True in agree(
+    verdicts = agree(
         verifier, [entry(dumps(envelope | {"signatures": [{"sig": b64(x)} for x in each]})) for each in pairs]
     )
+    assert verdicts == [each == (ed, ml) for each in pairs]
 
 
 @pytest.mark.parametrize("kind", ["escapes", "brackets", "digits"])

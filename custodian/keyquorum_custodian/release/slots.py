@@ -37,7 +37,7 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
 
 
 def _oldest(request: KeyRequest, holders: list[PublicIdentity], changes: Changes) -> int:
-    """The highest limit of these identities, up to the first one that has a decided limit. 0 if there is none."""
+    """The highest limit of these identities, up to the first one that has a decided limit. 0 without a limit."""
     limits = [0]
     for holder in holders:
         topic = cipher_topic(holder, request.owner, request.key_id, request.name)
