@@ -48,10 +48,10 @@ DEFENCES = {
         0, ServiceListing.end_services, "secrets.token_hex(16)", "''", "create revoke_name create revoke_name"
     ),
     "a revocation outlasts a transfer": (
-        14, Control.holders, "[present, ", "[", "grant rejoin revoke_id transfer"
+        14, Control._holders, "[present, ", "[", "grant rejoin revoke_id transfer"
     ),
     "and the revoker's retirement": (
-        3, Control.holders, "_retired_in(givers)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
+        3, Control._holders, "_retired_in(givers)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
     ),
     "a service's revocation too": (
         14, Rights.require_service_passed_on, "control.holders(owner)", "[]",
@@ -60,13 +60,13 @@ DEFENCES = {
     "also at an agent": (
         14, Rights.passed_on, "self.require_service_passed_on", "", "create rejoin revoke_id transfer"
     ),
-    "and its update": (18, Control.rivals, "step.heir == name", "False", "create rejoin create update transfer"),
+    "and its update": (18, Control._rivals, "step.heir == name", "False", "create rejoin create update transfer"),
     "and a push": (14, Rights._require_unused, "topic.tag, joined", "topic.tag, 0", "grant rejoin push transfer"),
     "and a removal by digest": (
-        14, Rights._require_unused, "is not None", "is False", "grant rejoin remove_earlier transfer"
+        14, Rights._require_unused, "self._changes.has(withdrawal)", "False", "grant rejoin remove_earlier transfer"
     ),
     "also if a third owner inherits from both": (
-        56, Control.rivals, "signer.fingerprint not in other", "holder.fingerprint in list(own)[1:]",
+        56, Control._rivals, "signer.fingerprint not in other", "holder.fingerprint in list(own)[1:]",
         "create rejoin create update transfer transfer",
     ),
     "an heir revokes in each chain": (

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from keyquorum_core.changes.state import Effect, State, roster_in_force
+from keyquorum_core.changes.state import Effect, InForce, State, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import Bool, check_members, read_members, text, write_members
@@ -93,9 +93,8 @@ def judge_cancellation(content: bytes, state: State) -> Effect:
     return Effect(found.topic, change.digest, CANCELLED)
 
 
-def require_not_cancelled(topic: Topic, state: State) -> None:
-    """Raises :class:`StateError` (``STATE``) if the ledger has a cancellation in this topic."""
-    before = state.newest(topic)
+def require_not_cancelled(outcome: InForce | None) -> None:
+    """Raises :class:`StateError` (``STATE``) if this change of a ceremony's topic is a cancellation."""
     # The coordinator could say that it has cancelled the ceremony, and keep its outcome for later.
-    if before is not None and before.means == CANCELLED:
+    if outcome is not None and outcome.means == CANCELLED:
         raise StateError(Reason.STATE, "the ceremony was cancelled first")

@@ -111,7 +111,7 @@ def judge_certificate(content: bytes, state: State) -> Effect:
         raise RefusedError(Reason.CEREMONY, "the certificate's plan makes no epoch", actual=plan.kind)
     # Two sets that are not deciding could each certify this number.
     check_present(plan, certificate.signers)
-    require_not_cancelled(ceremony_topic(plan.ceremony_id), state)
+    require_not_cancelled(state.newest(ceremony_topic(plan.ceremony_id)))
     before = state.newest(topic)
     first, imported = plan.epoch, state.newest(old_key(plan.key_id))
     # For a new or unconfirmed key, only the signers have checked that it follows their newest epoch.
@@ -234,8 +234,8 @@ def judge_erasure(content: bytes, state: State) -> Effect:
     if erasure.ordered_by is OrderedBy.POLICY:
         require_predecessor(change, state.newest(erasure.topic))
     require_in_time(change, state)
-    require_not_cancelled(ceremony_topic(erasure.ceremony_id), state)
-    require_not_cancelled(consent_topic(erasure.ceremony_id), state)
+    require_not_cancelled(state.newest(ceremony_topic(erasure.ceremony_id)))
+    require_not_cancelled(state.newest(consent_topic(erasure.ceremony_id)))
     _require_unused(erasure.ceremony_id, state)
     marks = {ceremony_topic(erasure.ceremony_id): COMPLETED, CATALOGUE: f"{erasure.topic.name} {ERASED}"}
     return Effect(erasure.topic, change.digest, ERASED, marks)

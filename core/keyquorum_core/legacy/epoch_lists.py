@@ -20,7 +20,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["HELD", "IMPORTED", "KIND", "MAX_LISTED", "OldEpochs", "is_due", "judge_list", "old_epoch", "old_key"]
+__all__ = ["HELD", "IMPORTED", "KIND", "MAX_LISTED", "OldEpochs", "judge_list", "old_epoch", "old_key"]
 
 KIND: Final = "old-epochs"
 IMPORTED: Final = Topic("covered", KIND)
@@ -63,7 +63,7 @@ class OldEpochs:
         return read_members(OldEpochs, Fields(dict(change.body), KIND))
 
 
-def is_due(state: State) -> bool:
+def _is_due(state: State) -> bool:
     """Whether the cluster was upgraded, and its epochs are not imported yet."""
     return state.newest(UPGRADED) is not None and state.newest(IMPORTED) is None
 
@@ -79,7 +79,7 @@ def judge_list(content: bytes, state: State) -> Effect:
     if found.roster != roster.digest:
         raise RefusedError(Reason.ROSTER, "the list is for another roster", expected=roster.digest, actual=found.roster)
     # Custodians that join or turn corrupt later must have no say about the past.
-    if not is_due(state):
+    if not _is_due(state):
         raise RefusedError(Reason.STATE, "the ledger has no epochs to import any more")
     lists = {found.custodian: found.epochs}
     for each in roster.custodians:

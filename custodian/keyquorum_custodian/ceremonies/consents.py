@@ -59,10 +59,10 @@ class OpenConsents:
 
     def offers(self) -> list[bytes]:
         """The cancellations that the ledger lacks."""
-        seat, offers, log = self._seat, [], self._seat.changes.without_kept()
+        seat, offers = self._seat, []
         for each in self._open():
             # A cancellation that is only kept from a lost log does not make the erasure void.
-            if any(log.newest(topic) for topic in each.topics):
+            if any(seat.changes.newest(topic) for topic in each.topics):
                 continue
             if each.cancelled or each.age > PLAN_LIFETIME:
                 offers.append(Cancellation(each.ceremony_id, consent=True).sign(seat.identity, seat.roster, seat.now()))

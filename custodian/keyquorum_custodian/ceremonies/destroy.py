@@ -129,7 +129,7 @@ class Destroying:
         seat = self._seat
         if plan.ordered_by is not OrderedBy.POLICY:
             return
-        newest = seat.changes.without_kept().newest(epoch_topic(plan.key_id, plan.epoch))
+        newest = seat.changes.newest(epoch_topic(plan.key_id, plan.epoch))
         # The consent names this notice as the last one, so this custodian must have stored it.
         if newest is not None and newest.index >= seat.changes.keys_followed:
             raise UnavailableError(Reason.LEDGER_UNWITNESSED, "a data notice about this epoch is not decided yet")
@@ -141,7 +141,7 @@ class Destroying:
         seat = self._seat
         if seat.changes.cluster_id:
             # If the consent named a kept notice, the coordinator could enter that one after a later notice.
-            answer = sign_bulletin(erasure_of(plan, seat.changes.without_kept()), [seat.identity])
+            answer = sign_bulletin(erasure_of(plan, seat.changes), [seat.identity])
         else:
             answer = seat.sign(CONSENT_TYPE, Consent(plan.digest, seat.me).to_payload())
         with seat.keystore.transaction():
@@ -216,9 +216,9 @@ class Destroying:
                 stored[where] = peek_certificate(row.certificate).digest
         for (key_id, epoch), digest in stored.items():
             name = f"{key_id}/{epoch}"
-            imported = seat.changes.newest(old_epoch(name))
+            imports = seat.changes.restricting(old_epoch(name))
             # A quorum has listed it as erased, so an honest custodian had the consents of all.
-            if imported is not None and imported.means == f"{name}/{digest}":
+            if any(each.means == f"{name}/{digest}" for each in imports):
                 seat.epochs.remove(key_id, epoch)
                 self._erase(key_id, epoch, None)
                 with contextlib.suppress(StateError):  # as in `carry_out`

@@ -234,11 +234,10 @@ def _replaces_left_out(seat: CeremonySeat, plan: CeremonyPlan) -> bool:
 def _replaces_imported(seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate) -> bool:
     """Whether the plan follows the imported epoch, which this custodian lacks. A repair is impossible if that epoch is
     destroyed or lost."""
-    imported = seat.changes.newest(old_key(plan.key_id))
-    if imported is None:
+    imports = [each.means.partition("/") for each in seat.changes.restricting(old_key(plan.key_id))]
+    if not imports or not plan.certificate:
         return False
-    number, _, digest = imported.means.partition("/")
-    return bool(digest) and digest == plan.certificate and before.plan.epoch <= int(number)
+    return all(digest == plan.certificate and before.plan.epoch <= int(number) for number, _, digest in imports)
 
 
 def _check_signers(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan, signers: Sequence[str]) -> None:

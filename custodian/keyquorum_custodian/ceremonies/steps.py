@@ -162,7 +162,7 @@ class Steps:
         if rival is None or rival.state in (State.CONFIRMED, State.ACTIVE):
             return
         seat, old = self._seat, CeremonyPlan.parse(rival.plan)
-        has_ended = seat.changes.newest(ceremony_topic(old.ceremony_id)) is not None
+        has_ended = seat.changes.has(ceremony_topic(old.ceremony_id))
         if has_ended or old.roster_digest != seat.roster_digest or old.created_at + PLAN_LIFETIME < seat.now():
             self._cancel(rival, "its plan has ended")
 
@@ -205,7 +205,8 @@ class Steps:
         self._seat.require_roster()
         self._check_date(plan, known=known)
         # The coordinator could confirm an operator's cancellation, and go on.
-        require_not_cancelled(ceremony_topic(plan.ceremony_id), self._seat.changes)
+        for outcome in self._seat.changes.restricting(ceremony_topic(plan.ceremony_id)):
+            require_not_cancelled(outcome)
 
     def _require_current(self, plan: CeremonyPlan) -> None:
         """Raises :class:`UnavailableError`, so that a coordinator tries again, or rotates without this custodian."""

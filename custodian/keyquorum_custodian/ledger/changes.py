@@ -5,7 +5,6 @@ None of this is in backups: a restored custodian reads the ledger again.
 
 from __future__ import annotations
 
-import copy
 import hashlib
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -105,31 +104,28 @@ class Changes:
     def load(self) -> None:
         """Read the newest state from the keystore, also after a transaction has failed."""
         self.history, self.time = self.before(MAX_INTEGER)
-        found = self.at(ROSTER.tag, MAX_INTEGER)  # never a kept one: all custodians must judge alike
+        found = self.newest(ROSTER)
         self.roster = None if found is None else peek_roster(found.content)
 
     # -- what is in force ----------------------------------------------------------------------------------------------
 
     def newest(self, topic: Topic) -> InForce | None:
-        """The topic's newest valid change, or the first one that is kept from a lost log.
+        """The topic's newest valid change in this log. The ledger's rules use it, so all custodians judge alike.
 
-        That can hide the log's own. So use :meth:`restricting` if a restriction depends on what the change means.
+        A check of a request needs :meth:`has` or :meth:`restricting`, which also know the changes of lost logs.
         """
-        found = self.at(topic.tag, MAX_INTEGER)
-        return next(iter(self.kept(topic.tag, MAX_INTEGER)), found)
+        return self.at(topic.tag, MAX_INTEGER)
+
+    def has(self, topic: Topic) -> bool:
+        """Whether the topic has a valid change, in this log or kept from a lost one."""
+        return bool(self.restricting(topic))
 
     def restricting(self, topic: Topic) -> list[InForce]:
         """The topic's newest valid change, and then those that are kept from lost logs. Each must allow a request."""
-        found = self.at(topic.tag, MAX_INTEGER)
+        found = self.newest(topic)
         # A change that ends a kept restriction gives wider rights, so it must be decided.
         kept = self.kept(topic.tag, self.decided_size)
         return kept if found is None else [found, *kept]
-
-    def without_kept(self) -> Changes:
-        """The log as its rules see it now. A change that this custodian signs must build on that."""
-        state = copy.copy(self)
-        state.kept = _nothing_kept
-        return state
 
     def decided(self, topic: Topic) -> InForce | None:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
@@ -394,7 +390,7 @@ class Changes:
 
     def _judge(self, index: int, leaf: Change, content: bytes) -> Effect | None:
         try:
-            effect = judge(leaf, content, self.without_kept())  # all custodians must judge alike
+            effect = judge(leaf, content, self)
             # A change that needs no predecessor could be replayed.
             if self.index_of(effect.digest) is not None:
                 raise RefusedError(Reason.EXISTS, "the ledger has this change already")

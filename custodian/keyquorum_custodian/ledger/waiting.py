@@ -110,12 +110,11 @@ class WaitingPeriods:
         # Each content enters only once, so it must not come before the roster that names these keys.
         if all(each.identity != me.public for each in roster.custodians):
             return []
-        log = self._changes.without_kept()  # a kept word can be void in the new log
         for digest in filter(self._waits, due):  # a new log may have been accepted just now, with a kept cancellation
             said = Waited(digest, me.public.fingerprint)
-            entered = log.newest(said.topic)
+            entered = self._changes.newest(said.topic)  # a kept word can be void in the new log
             # Under a later roster, the words so far can be a quorum. Only another word makes the ledger count them.
-            if entered is not None and log.after(ROSTER.tag, entered.index) is None:
+            if entered is not None and self._changes.after(ROSTER.tag, entered.index) is None:
                 continue
             if self._passes(self.to_end, self._open[digest]):
                 last = 0 if entered is None else peek_bulletin(entered.content).issued_at
@@ -145,7 +144,7 @@ class WaitingPeriods:
         """A period that has ended only in a lost log is counted again. One that was cancelled there is not."""
         if any(each.means == waiting.CANCELLED for each in self._changes.restricting(waiting.topic(digest))):
             return False
-        return waiting.waiting(digest, self._changes.without_kept()) is not None
+        return waiting.waiting(digest, self._changes) is not None
 
     def _has_new_word(self, digest: str, after: int) -> bool:
         """Whether the word that is signed for this change has a later date, and the ledger lacks it."""

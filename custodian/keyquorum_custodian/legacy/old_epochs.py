@@ -9,11 +9,11 @@ from collections.abc import Callable
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.epochs import Span, key_topic
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.legacy.epoch_lists import HELD, KIND, MAX_LISTED, OldEpochs, is_due, old_epoch, old_key
+from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED, KIND, MAX_LISTED, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keystore.database import number
@@ -37,10 +37,9 @@ class OlderEpochs:
     def offers(self, me: str, identity: Identity, clock: Callable[[], float]) -> list[bytes]:
         """The signed list, while the ledger needs it."""
         changes, roster = self._changes, self._changes.roster
-        if roster is None or not is_due(changes):
+        if roster is None or not self._is_due():
             return []
-        entered = changes.newest(Topic(KIND, me))
-        if entered is not None and entered.means == roster.digest:
+        if any(each.means == roster.digest for each in changes.restricting(Topic(KIND, me))):
             return []
         if roster.digest not in self._signed:
             entries, now, offer = self._entries(), int(clock()), []
@@ -51,6 +50,10 @@ class OlderEpochs:
                 offer.append(sign_bulletin(change, [identity]))
             self._signed = {roster.digest: offer}
         return self._signed[roster.digest]
+
+    def _is_due(self) -> bool:
+        """Custodians that came later would have a say in a second import, so a kept one counts too."""
+        return self._changes.has(UPGRADED) and not self._changes.has(IMPORTED)
 
     def _entries(self) -> tuple[str, ...]:
         held, entries = {(each.key_id, each.epoch): each.certificate_digest for each in self._epochs.all()}, []
@@ -78,9 +81,9 @@ class OlderEpochs:
         changes = self._changes
         if not changes.cluster_id or self._is_entered(epoch.key_id, epoch.epoch, decided=True):
             return
-        imported = changes.newest(old_key(epoch.key_id))
+        imported = {each.means for each in changes.restricting(old_key(epoch.key_id))}
         # This custodian may have missed a rotation, which a corrupt one then denies.
-        if imported is None or imported.means != f"{epoch.epoch}/{epoch.certificate_digest}":
+        if imported != {f"{epoch.epoch}/{epoch.certificate_digest}"}:
             raise UnavailableError(
                 Reason.NO_QUORUM,
                 f"epoch {epoch.epoch} of key {epoch.key_id} is not confirmed as its newest",
@@ -90,11 +93,11 @@ class OlderEpochs:
     def stated(self, name: str) -> str | None:
         """What a statement has in ``keys`` for a key or for ``KEY/EPOCH``. None leaves it out."""
         key_id, _, epoch = name.partition("/")
-        entered = self._changes.newest(key_topic(key_id)) is not None
+        entered = self._changes.has(key_topic(key_id))
         if entered and (not epoch or self._is_entered(key_id, int(epoch))):
             return None
-        if epoch and (imported := self._changes.newest(old_epoch(name))) is not None:
-            return imported.means.removeprefix(f"{key_id}/").removesuffix(HELD)
+        if epoch and (imports := self._changes.restricting(old_epoch(name))):
+            return imports[0].means.removeprefix(f"{key_id}/").removesuffix(HELD)
         newest = self._keystore.newest_epoch(key_id)
         row = self._keystore.epoch(key_id, int(epoch)) if epoch else newest
         if row is not None:
@@ -104,9 +107,9 @@ class OlderEpochs:
         if epoch and newest is not None and int(epoch) > newest.epoch and not entered:
             return None
         # Or an invented key, or epoch, that no custodian had at the import.
-        if epoch and self._changes.roster is not None and not is_due(self._changes):
-            listed = self._changes.newest(old_key(key_id))
-            if listed is None or int(epoch) > int(listed.means.partition("/")[0]):
+        if epoch and self._changes.roster is not None and not self._is_due():
+            listed = self._changes.restricting(old_key(key_id))
+            if not listed or any(int(epoch) > int(each.means.partition("/")[0]) for each in listed):
                 return None
         return ""
 

@@ -57,7 +57,7 @@ class OlderList:
         # Before it has read the first roster, the custodian releases nothing.
         if self._settled or changes.roster is None:
             return
-        if changes.newest(UPGRADED) is not None and changes.decided(OPERATORS_COVERED) is None and not self._knows():
+        if changes.has(UPGRADED) and changes.decided(OPERATORS_COVERED) is None and not self._knows():
             raise RefusedError(
                 Reason.STALE,
                 "this custodian is new or restored, and does not know what the operators revoked before the upgrade",

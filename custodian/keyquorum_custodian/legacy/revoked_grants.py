@@ -60,10 +60,10 @@ class RevokedGrants:
         roster = changes.roster
         if roster is None or self._offered is operators_covered:
             return []
-        changes = changes.without_kept()  # a kept list can be void in the new log
         rows = self._keystore.select("SELECT owner, grant_id FROM revoked_grants WHERE owner <> ''")
         marks = {f"{owner}/{each}": revoked(str(owner), str(each)) for owner, each in rows}
         undecided = {entry: mark for entry, mark in marks.items() if changes.decided(mark) is None}
+        # A kept list can be void in the new log.
         new = sorted(entry for entry, mark in undecided.items() if changes.newest(mark) is None)
         # The coordinator could show an entry in a fork, and enter this list in a history that lacks it.
         complete = len(new) == len(undecided) <= MAX_REVOKED

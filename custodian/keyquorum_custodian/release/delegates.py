@@ -7,6 +7,7 @@ from typing import Final
 
 from keyquorum_core.changes import delegations
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, in_ledger, no_delegation
+from keyquorum_core.changes.owners import ended
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader
@@ -48,6 +49,9 @@ class Delegates:
         Raises ``DELEGATION``, ``EXPIRED``, ``LEDGER_UNWITNESSED``, ``UNKNOWN_OWNER``, ``REVOKED`` and ``TOKEN``.
         """
         found = in_ledger(self._changes, signed.owner, signed.owner_identity, delegate.name)
+        # A continuation could leave out its withdrawal.
+        if self._changes.has(ended(signed.owner_identity, found.id)):
+            raise no_delegation(signed.owner, delegate.name)
         topic = delegations_topic(signed.owner, signed.owner_identity)
         # Continuations could lose several lists, of which only a later one has the removal.
         if any(Delegations.of(each.content).find(delegate.name) != found for each in self._changes.restricting(topic)):

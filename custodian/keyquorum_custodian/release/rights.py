@@ -81,7 +81,7 @@ class Rights:
             raise _not_listed(what, about.owner)
         self._require_not_retired(about.owner, about.owner_identity, what)
         # Pushing the same data set again must not bring back the grants that its removal has ended.
-        if self._changes.newest(replaced(about.owner_identity, about.name)) is not None:
+        if self._changes.has(replaced(about.owner_identity, about.name)):
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
         # The coordinator could choose a wider grant of release 0.2 instead of the newest one.
         later = self._changes.restricting(granted(about.owner_identity, header.digest, grant.to))
@@ -131,13 +131,13 @@ class Rights:
 
     def _require_not_revoked_by(self, holders: list[PublicIdentity], own_id: str, what: str, owner: str) -> None:
         # A transfer could bring back what the name's owner has revoked before it inherited.
-        if any(self._changes.newest(ended(each, own_id)) for each in holders):
+        if any(self._changes.has(ended(each, own_id)) for each in holders):
             raise _revoked(what, owner)
 
     def _require_unused(self, topic: Topic, joined: int, withdrawal: Topic, what: str, owner: str) -> None:
         """A rival has no change in ``topic`` before the leaf ``joined``, and lacks the mark ``withdrawal``."""
         # The coordinator could hold a withdrawal back until the transfer has ended, so its leaf says nothing.
-        if self._changes.newest(withdrawal) is not None:
+        if self._changes.has(withdrawal):
             raise _revoked(what, owner)
         # A kept change has no place in this log, so it counts as an earlier one.
         if self._changes.at(topic.tag, joined) or self._changes.kept(topic.tag, self._changes.decided_size):
@@ -163,7 +163,7 @@ class Rights:
             self._require_decided(ServiceValue, topic, signed.owner, own_id, what)
             return
         # The coordinator could hide a service of release 0.2 from its owner.
-        if not signed.service.listed and self._changes.newest(withdrawn(*named)) is not None:
+        if not signed.service.listed and self._changes.has(withdrawn(*named)):
             raise _revoked(what, signed.owner)
         # The coordinator could run a service whose change it reported as failed.
         if signed.service.listed:
@@ -180,12 +180,12 @@ class Rights:
 
     def _require_not_retired(self, owner: str, identity: PublicIdentity, what: str) -> None:
         # Someone who has left could sign a new grant or service in the old format, with an old date.
-        if self._changes.newest(retired(identity.fingerprint)) is not None:
+        if self._changes.has(retired(identity.fingerprint)):
             raise _revoked(what, owner, "is in no list, so it ended with the transfer of its owner's name")
 
     def _is_ended(self, owner: str, identity: PublicIdentity, own_id: str) -> bool:
         marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id)
-        return self._old.has(owner, own_id) or any(self._changes.newest(each) for each in marks)
+        return self._old.has(owner, own_id) or any(self._changes.has(each) for each in marks)
 
     def _require_decided(
         self, kind: type[DataSetValue | ServiceValue], topic: Topic, owner: str, own_id: str, what: str

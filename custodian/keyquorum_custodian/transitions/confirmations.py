@@ -18,7 +18,7 @@ def is_confirmed(leaf: InForce, changes: Changes, installed: Roster, cosigned: C
     """Whether a quorum of the ``installed`` roster has said that a roster's ``leaf`` is decided, and has ``cosigned``
     it in this log. Raises ``STORAGE``."""
     # The keys of earlier rosters may be stolen, and fewer than a quorum may all be corrupt.
-    said = {each.id for each in installed.custodians if changes.newest(changes.word(leaf, each.identity).topic)}
+    said = {each.id for each in installed.custodians if changes.has(changes.word(leaf, each.identity).topic)}
     # A word also fits a fork that has the same changes, and other releases.
     return installed.quorum_of().is_qualified(said.intersection(cosigned))
 
@@ -42,7 +42,7 @@ class Confirmations:
             return []
         said = self._changes.word(leaf, me)
         # Each content enters only once, so it must not come while the ledger's roster lacks these keys.
-        if self._changes.newest(said.topic) or all(each.identity != me for each in newest.custodians):
+        if self._changes.has(said.topic) or all(each.identity != me for each in newest.custodians):
             return []
         if self._signed is None or self._signed[0] != said:
             # Witnesses can decide a continuation's leaf in the old log. Only the new log shows who has followed it.

@@ -286,7 +286,7 @@ class Decisions:
         # A thief of the old keys could hand over to their replacement, which does not know what they have cosigned.
         if new == self._roster.custodian(self._me).identity and not has_signed_handover(self._keystore, topic):
             return False
-        return bool(self._changes.newest(topic))
+        return self._changes.has(topic)
 
     def _missing(self, cosigned: Collection[str]) -> str:
         return ", ".join(name for name in self._present.trust.voters if name not in cosigned)

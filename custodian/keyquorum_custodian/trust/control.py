@@ -11,6 +11,7 @@ from typing import Protocol
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import (
     Step,
     Transfer,
@@ -57,20 +58,24 @@ class Epoch(Protocol):
 class Control:
     """Used from one thread. Methods raise :class:`RefusedError`, and the errors of :meth:`Owners.identity`."""
 
-    def __init__(self, owners: Owners, changes: Changes) -> None:
+    def __init__(self, owners: Owners, changes: Changes, *, with_kept: bool = True) -> None:
         self._owners = owners
         self._changes = changes
+        self._with_kept = with_kept
+        self._in_log: Control = Control(owners, changes, with_kept=False) if with_kept else self
+        """The same rules without the marks that are kept from lost logs. A request needs both to allow it."""
 
-    def _in_log(self) -> Control:
-        """The same rules without the marks that are kept from lost logs. Those can hide the log's own chains."""
-        return Control(self._owners, self._changes.without_kept())
+    def _mark(self, topic: Topic) -> InForce | None:
+        """A walk follows one mark of each topic. So a kept one hides the log's own here."""
+        found = self._changes.newest(topic)
+        return next(iter(self._changes.kept(topic.tag, MAX_INTEGER)), found) if self._with_kept else found
 
     def identity(self, name: str) -> PublicIdentity:
         """The one identity that may sign for this name now. Raises ``UNKNOWN_OWNER`` and ``LEDGER_UNWITNESSED``."""
         steps = self._steps_of(name)
         known = self._at_end_of(name, steps)
         # A kept mark could name a chain that the log has displaced.
-        if steps and (in_log := self._at_end_of(name, self._in_log()._steps_of(name))) != known:
+        if steps and (in_log := self._at_end_of(name, self._in_log._steps_of(name))) != known:
             raise _of_another(name, known, in_log)
         return known
 
@@ -89,6 +94,10 @@ class Control:
         steps = self._steps_of(name)
         return steps[-1][0].heir if steps else name
 
+    def all_acting_for(self, name: str) -> set[str]:
+        """As :meth:`acting_for`, with and without the kept marks."""
+        return {self.acting_for(name), self._in_log.acting_for(name)}
+
     def person(self, name: str) -> PublicIdentity:
         """The own identity of the owner with this name, and never that of an heir. Raises ``UNKNOWN_OWNER``."""
         known = self._owners.identity(name)
@@ -100,22 +109,22 @@ class Control:
     def earlier(self, name: str) -> list[PublicIdentity]:
         """The retired identities that had this name."""
         # A kept mark could name a chain that the log has displaced.
-        in_log = {each for chain in self._in_log()._chains(name, "") for each in chain}
+        in_log = {each for chain in self._in_log._chains(name, "") for each in chain}
         return [each for chain in self._chains(name, "") for each in chain if each in in_log]
 
     def holders(self, name: str) -> list[PublicIdentity]:
         """The identity that controls this name, and the retired ones before it in the name's chains."""
-        return list(dict.fromkeys([*self._holders(name), *self._in_log()._holders(name)]))
+        return list(dict.fromkeys([*self._holders(name), *self._in_log._holders(name)]))
 
     def _holders(self, name: str) -> list[PublicIdentity]:
         present = self.identity(name)
-        givers = follow(walk_givers(name, present.fingerprint), self._changes.newest)
+        givers = follow(walk_givers(name, present.fingerprint), self._mark)
         return [present, *self._retired_in(givers)]
 
     def rivals(self, name: str, signer: PublicIdentity) -> list[tuple[PublicIdentity, int]]:
         """The holders that could have this name while their commands did not reach what ``signer`` has signed. Each
         comes with the leaf at which its chain has joined the signer's."""
-        return list(dict.fromkeys([*self._rivals(name, signer), *self._in_log()._rivals(name, signer)]))
+        return list(dict.fromkeys([*self._rivals(name, signer), *self._in_log._rivals(name, signer)]))
 
     def _rivals(self, name: str, signer: PublicIdentity) -> list[tuple[PublicIdentity, int]]:
         holders, own = self._holders(name), self._arrivals(signer)
@@ -141,13 +150,13 @@ class Control:
     def earlier_by_chain(self, name: str, heir: str = "") -> list[list[PublicIdentity]]:
         """The retired identities in each chain that leads to this fingerprint or the last heir, the latest first."""
         chains = self._chains(name, heir)
-        return chains + [each for each in self._in_log()._chains(name, heir) if each not in chains]
+        return chains + [each for each in self._in_log._chains(name, heir) if each not in chains]
 
     def _chains(self, name: str, heir: str) -> list[list[PublicIdentity]]:
-        return [self._retired_in(each) for each in follow(walk_holders(name, heir), self._changes.newest)]
+        return [self._retired_in(each) for each in follow(walk_holders(name, heir), self._mark)]
 
     def _retired_in(self, chain: Sequence[str]) -> list[PublicIdentity]:
-        found = (self._changes.newest(transfer_topic(each)) for each in chain)
+        found = (self._mark(transfer_topic(each)) for each in chain)
         return [Transfer.read(peek_bulletin(each.content)).identity for each in found if each is not None]
 
     def is_retired(self, identity: PublicIdentity) -> bool:
@@ -166,19 +175,19 @@ class Control:
         """Whether the fingerprint ``later`` is ``earlier``, or one of its heirs."""
         if later == earlier:
             return True
-        views = self._changes.without_kept(), self._changes  # a kept step gives no right
-        return all(later in (step.heir_fingerprint for step, _ in steps_from(earlier, each.newest)) for each in views)
+        views = self._in_log, self  # a kept step gives no right
+        return all(later in (step.heir_fingerprint for step, _ in steps_from(earlier, each._mark)) for each in views)
 
     def has_held(self, name: str, identity: PublicIdentity) -> bool:
         """Whether this identity had the name, or had inherited it, when it was retired."""
         # A log that lacks the transfer still takes the notices of this identity, so a kept mark must only restrict.
-        views = self._changes.without_kept(), self._changes
-        return all(follow(walk_inheritance(name, identity.fingerprint), each.newest) for each in views)
+        views = self._in_log, self
+        return all(follow(walk_inheritance(name, identity.fingerprint), each._mark) for each in views)
 
     def awaits_file(self, name: str, identity: PublicIdentity) -> bool:
         """Whether this identity has inherited the name and keeps it, while the file here still has a retired one."""
         # A kept mark could name a chain that the log has displaced.
-        return self._awaits_file(name, identity) and self._in_log()._awaits_file(name, identity)
+        return self._awaits_file(name, identity) and self._in_log._awaits_file(name, identity)
 
     def _awaits_file(self, name: str, identity: PublicIdentity) -> bool:
         steps = self._steps_of(name)
@@ -223,7 +232,7 @@ class Control:
     def steps_between(self, earlier: str, later: str) -> _Steps:
         """The transfers that lead from one fingerprint to another that is not retired, if there are any. Raises
         ``LEDGER_UNWITNESSED``."""
-        steps = steps_from(earlier, self._changes.newest) if earlier else []
+        steps = steps_from(earlier, self._mark) if earlier else []
         if not steps or steps[-1][0].heir_fingerprint != later:
             return []
         self._require_decided(steps)
@@ -277,7 +286,7 @@ class Control:
         """No one but the two identities in a transfer controls its name."""
         self._require_no_third(transfer)
         # A kept transfer leaves the name without an owner here, although the log has one.
-        self._in_log()._require_no_third(transfer)
+        self._in_log._require_no_third(transfer)
 
     def _require_no_third(self, transfer: Transfer) -> None:
         try:
@@ -293,11 +302,11 @@ class Control:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.owner} has another identity")
 
     def _steps_from(self, identity: PublicIdentity) -> _Steps:
-        return steps_from(identity.fingerprint, self._changes.newest)
+        return steps_from(identity.fingerprint, self._mark)
 
     def _steps_of(self, name: str) -> _Steps:
-        first = self._changes.newest(transferred(name))
-        return [] if first is None else steps_from(first.means, self._changes.newest)
+        first = self._mark(transferred(name))
+        return [] if first is None else steps_from(first.means, self._mark)
 
     def _require_decided(self, steps: _Steps) -> None:
         for step, mark in steps:

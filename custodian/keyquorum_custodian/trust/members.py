@@ -83,9 +83,10 @@ def require_no_listed_third(
     name, lists = transfer.owner, (bulletins.last(ADMITTED), *(each.value for each in bulletins.upcoming(ADMITTED)))
     requests = {request for each in lists for listed, request in each or () if listed == name}
     # The name's last request can be listed again without a new mark, so its return would not cancel the transfer.
-    for state in (changes, changes.without_kept()):  # a mark from a lost fork must not hide the log's own
-        marks = state.restricting(renamed(name)) or state.restricting(first_named(name))
-        requests.update(each.means for each in marks)
+    marks = changes.restricting(renamed(name))
+    if changes.newest(renamed(name)) is None:  # a mark from a lost fork must not hide the log's own
+        marks += changes.restricting(first_named(name))
+    requests.update(each.means for each in marks)
     for request in requests:
         if identities.is_known(request):
             fingerprint = identities.of(request)

@@ -80,10 +80,13 @@ class TeamMembers:
         """Whether the ledger has listed the signer's name before this leaf, but did not list the signer at it.
 
         ``is_confirmed``: this custodian knows the signer as a present or retired holder of the owner's ``name``."""
-        if self._changes.at(transferred(name).tag, leaf) is not None:
-            if is_confirmed:  # the list can still have the retired identity
-                return False
-            name = self._control.acting_for(name)
+        if self._changes.at(transferred(name).tag, leaf) is None:
+            return self._was_removed(name, signer, leaf)
+        if is_confirmed:  # the list can still have the retired identity
+            return False
+        return any(self._was_removed(each, signer, leaf) for each in self._control.all_acting_for(name))
+
+    def _was_removed(self, name: str, signer: PublicIdentity, leaf: int) -> bool:
         if self._changes.at(first_named(name).tag, leaf) is None:
             return False
         requests = self._requests_at(name, leaf)

@@ -183,8 +183,8 @@ def test_a_continuation_that_drops_a_revocation_does_not_undo_it_even_with_appro
     committee.close()
     committee.open_all()
     node = committee.nodes["ch-1"]
-    assert node.changes.newest(ended(owner, GRANT)) is not None
-    assert node.changes.newest(cleared(owner, "alice", "api")).means == running_hash
+    assert node.changes.has(ended(owner, GRANT))
+    assert node.changes.restricting(cleared(owner, "alice", "api"))[-1].means == running_hash
     assert node.changes.decided(ended(owner, GRANT)) is None
     enter_offers(committee, "ch-1")
     vouch(committee)
@@ -356,7 +356,7 @@ def test_the_warning_ends_with_a_repeated_push_although_its_marks_are_other_ones
     assert warns(committee)
     signs(committee, granting(committee, "bb"))
     assert not warns(committee)
-    assert committee.nodes["ch-1"].changes.newest(ended(committee.owner.identity.public, GRANT))
+    assert committee.nodes["ch-1"].changes.has(ended(committee.owner.identity.public, GRANT))
 
 
 def test_the_warning_stays_while_the_new_log_lists_a_grant_that_a_lost_change_has_ended(committee):

@@ -161,7 +161,7 @@ def test_a_lost_removal_holds_when_it_is_repeated_until_the_admin_adds_the_owner
     scene.continues(*list(committee.ledger.contents)[:-2])
     assert scene.asks(dora) == Reason.UNKNOWN_OWNER
     scene.passes(1)
-    before = scene.node.changes.without_kept().newest(Topic("members"))
+    before = scene.node.changes.newest(Topic("members"))
     again = replace(peek_bulletin(removal), issued_at=int(committee.clock()), replaces=before.digest if before else "")
     enter(committee, sign_bulletin(replace(again, version=9), [committee.operator.identity]))
     assert scene.asks(dora) == Reason.UNKNOWN_OWNER

@@ -232,7 +232,7 @@ def test_a_replacement_ignores_a_thiefs_handover(tmp_path, forged):
     vouch(c, ["ch-1", "is-1"], ["no-1"], old)
     assert "ch-1" in c.ids
     assert serving(c) == {"ch-1", "is-1"}
-    assert c.nodes["no-1"].changes.newest(ended(c.owner.identity.public, GRANT)) is None
+    assert not c.nodes["no-1"].changes.has(ended(c.owner.identity.public, GRANT))
     c.close()
 
 

@@ -169,7 +169,7 @@ def test_an_undecided_change_at_one_custodian_does_not_set_the_time_of_a_new_log
     vouch(committee, ["ch-1"])
     continue_honestly(committee)
     assert committee.nodes["is-1"].changes.time == committee.clock.now
-    assert committee.nodes["ch-1"].changes.newest(ended(committee.owner.identity.public, GRANT))
+    assert committee.nodes["ch-1"].changes.has(ended(committee.owner.identity.public, GRANT))
 
 
 @pytest.mark.parametrize(

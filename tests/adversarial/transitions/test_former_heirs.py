@@ -327,7 +327,7 @@ def test_a_continuation_that_loses_an_heirs_list_does_not_make_its_grant_inherit
     if repeated:
         scene.passes(5)
         value = DataSetValue.of(content)
-        replaces = scene.node.changes.without_kept().newest(value.topic).digest
+        replaces = scene.node.changes.newest(value.topic).digest
         now = int(scene.committee.clock.now)
         enter(scene.committee, value.signed(scene.bob.identity, scene.committee.roster, now, replaces))
         assert not [each for each in scene.node.ledger_warnings() if "lacks" in each]

@@ -126,7 +126,7 @@ DEFENCES = {
         "in roster.custodians[::2]:",
         _OLD_ROTATED,
     ),
-    "there is only one import": Defence(epoch_lists.judge_list, "not is_due(state)", "False", f"{_OLD} import"),
+    "there is only one import": Defence(epoch_lists.judge_list, "not _is_due(state)", "False", f"{_OLD} import"),
     "one list speaks against an earlier epoch": Defence(
         epoch_lists._imported,
         "get(key_id, 0):",
@@ -147,7 +147,7 @@ DEFENCES = {
         make_checks._check_follows, "before.digest != plan.certificate", "False", "create rotate rotate"
     ),
     "a lost epoch can be replaced": Defence(
-        make_checks._replaces_imported, "imported is None:", "True:", f"{_OLD_ROTATED} reset"
+        make_checks._replaces_imported, "not imports or not plan.certificate:", "True:", f"{_OLD_ROTATED} reset"
     ),
     "an epoch waits for the decision": Defence(Making.activate, "seat.require_decided(found)", "pass", _NEW),
     "a certificate retires earlier epochs": Defence(Following._retire, "if any(", "if False and any(", _ROTATED),
@@ -155,9 +155,9 @@ DEFENCES = {
         OlderEpochs.stated, "not epoch or self._is_entered(key_id, int(epoch))", "not epoch", _NEW
     ),
     "no older epoch after its newest": Defence(OlderEpochs.stated, "int(epoch) > newest.epoch", "0", "create upgrade"),
-    "no older epoch after all lists": Defence(OlderEpochs.stated, "not is_due(self._changes)", "0", "upgrade import"),
+    "no older epoch after all lists": Defence(OlderEpochs.stated, "not self._is_due()", "0", "upgrade import"),
     "it states imported certificates": Defence(
-        OlderEpochs.stated, "if epoch and (imported", "if 0 and (imported", _NEWCOMER
+        OlderEpochs.stated, "if epoch and (imports", "if 0 and (imports", _NEWCOMER
     ),
     "it states imported seeds": Defence(OlderEpochs.has_seeds, "each.means.endswith(HELD)", "False", _NEWCOMER),
     "also after its own erasure": Defence(

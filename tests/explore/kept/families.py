@@ -275,7 +275,8 @@ def _certificates() -> Family:
     }
 
     def go_on(at):
-        require_not_cancelled(ceremony_topic(ceremony(3)), at.changes)
+        for outcome in at.changes.restricting(ceremony_topic(ceremony(3))):
+            require_not_cancelled(outcome)
         return request(3)(at)
 
     return Family((_rotation(2),), acts, {"3": request(3), "4": request(4), "go-on": go_on}, "3 4", (_rotation(5),))

@@ -174,7 +174,7 @@ class _Log:
     def word(self, roster: InForce, custodian) -> _Word:
         return _Word(self.before(roster.index + 1)[0], custodian.fingerprint)
 
-    def newest(self, topic) -> bool:
+    def has(self, topic) -> bool:
         if isinstance(topic, _Word):
             assert self.said is not None, "the search assumes that only a custodian without a decided roster asks"
             return bool(self.said and self.said[topic.roster] & _fingerprints(self._known)[topic.custodian])

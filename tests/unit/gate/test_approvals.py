@@ -62,7 +62,7 @@ class Scene(DataScene):
         members = {"request": scope, "reason": "audit", "not_after": gate.START + 50} | members
         value = Approval(owner=name, identity=signer.public, scope=scope, **members)
         # As a client does, it builds on the log's own change, and not on a kept one.
-        before = self.committee.nodes["ch-1"].changes.without_kept().newest(value.follows)
+        before = self.committee.nodes["ch-1"].changes.newest(value.follows)
         return owners_change(self.committee, signer, value, replaces=before.digest if before else "")
 
     def approve(self, names, scope, **members):

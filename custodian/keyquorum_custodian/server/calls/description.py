@@ -45,7 +45,7 @@ class Description:
         list of epochs."""
         node = self._node
         size = node.changes.stated_size
-        version = node.epochs.version, node.changes.at(CATALOGUE.tag, size), node.changes.newest(IMPORTED)
+        version = node.epochs.version, node.changes.at(CATALOGUE.tag, size), node.changes.restricting(IMPORTED)
         if self._listed[0] != version:
             data = _epoch_list(node).SerializeToString()
             self._listed = version, hashlib.sha256(data).hexdigest(), data
