@@ -74,7 +74,7 @@ class Ledger:
     def newest(self, topic):
         return self._topics.get(topic)
 
-    decided = newest
+    decided = has = newest
 
 
 @cache
