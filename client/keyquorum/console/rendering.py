@@ -10,6 +10,7 @@ from starlette.responses import HTMLResponse
 
 from keyquorum.admin.audit import charts
 from keyquorum_core.errors import printable
+from keyquorum_runtime.joining.differences import visible_rows
 from keyquorum_runtime.timestamps import duration, span, utc
 
 __all__ = ["render"]
@@ -17,6 +18,10 @@ __all__ = ["render"]
 
 def _visible(value: object) -> object:
     return value if hasattr(value, "__html__") else printable(str(value))  # macros return finished HTML
+
+
+def _signed_text(text: str) -> str:
+    return "\n".join(row for line in text.split("\n") for row in visible_rows(line))
 
 
 def _relative(then: int) -> str:
@@ -35,6 +40,7 @@ _TEMPLATES = jinja2.Environment(
     lstrip_blocks=True,
 )
 _TEMPLATES.filters |= {"utc": utc, "span": span, "duration": duration, "relative": _relative, "command": shlex.join}
+_TEMPLATES.filters["signed_text"] = _signed_text
 _TEMPLATES.globals["columns"] = charts.columns  # it escapes its own texts
 
 

@@ -27,7 +27,6 @@ from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners, add_owner
 from keyquorum_custodian.trust.review import BOARD, DocumentReview
 from keyquorum_runtime.disk.file_stamps import Stamp, stamp_of
-from keyquorum_runtime.joining.differences import differences
 from keyquorum_runtime.joining.install import content_of, install_roster, replaces
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
@@ -61,7 +60,7 @@ class Delivery:
         newest = {each.kind: each for each in (*self._new(register), *self._review.from_ledger())}
         waiting = [each for each in newest.values() if not self._review.approved(each.kind, each.digest)]
         return [
-            (each, differences(self._review.replaced(each.kind) or self._noted(each.kind), each, register))
+            (each, self._review.changes(self._review.replaced(each.kind) or self._noted(each.kind), each, register))
             for each in waiting
         ]
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, ROSTER, Document
+from keyquorum_core.joining.register import Register
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_runtime.joining.differences import differences
@@ -41,7 +42,9 @@ class DocumentReview:
         self._memory.note(accept=accept.encode(), decided=secrets.token_bytes(8))
 
     def approve(self, document: Document) -> None:
-        self._memory.note(**{_note(document.kind): document.digest.encode()}, decided=secrets.token_bytes(8))
+        name = _note(document.kind)
+        notes = {name: document.digest.encode(), f"{name} envelope": document.envelope}
+        self._memory.note(**notes, decided=secrets.token_bytes(8))
 
     def approved(self, kind: str, digest: str) -> bool:
         # Revocations never wait for a review.
@@ -75,7 +78,20 @@ class DocumentReview:
 
     def waiting(self) -> list[tuple[Document, tuple[str, ...]]]:
         """These changes, each with its difference to the document that this custodian uses."""
-        return [(each, differences(self.replaced(each.kind), each)) for each in self.from_ledger()]
+        return [(each, self.changes(self.replaced(each.kind), each)) for each in self.from_ledger()]
+
+    def changes(self, in_use: Document | None, waiting: Document, register: Register | None = None) -> tuple[str, ...]:
+        """The difference to the document in use, and to a later one that the admin has approved."""
+        lines = differences(in_use, waiting, register)
+        envelope = self._memory.get(f"{_note(waiting.kind)} envelope")
+        if in_use is None or not envelope:
+            return lines
+        # The coordinator could have this custodian skip an approved removal, so that the return shows no line.
+        approved = Document.peek(envelope)
+        if not in_use.version < approved.version < waiting.version:
+            return lines
+        heading = f"  You have approved {approved.title}, but it is not in use here. Compared with that one:"
+        return (*lines, heading, *differences(approved, waiting, register))
 
 
 def _note(kind: str) -> str:

@@ -39,6 +39,7 @@ __all__ = [
     "key_changes",
     "names_keys_of",
     "removals",
+    "visible_rows",
 ]
 
 NOT_SHOWABLE: Final = "! NOT SHOWABLE: its text would be far larger than the document itself. Refuse it."
@@ -215,14 +216,23 @@ def _compared(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]
             lines += _changed_lines(name, first, second)
         else:
             lines += [f"{sign} {name}: {each}" for sign, side in (("-", first), ("+", second)) for each in side]
-    return [each if each.isprintable() else ascii(each)[1:-1] for each in lines]
+    return [row for each in lines for row in visible_rows(each, f"{each[0]}   ")]
+
+
+def visible_rows(line: str, prefix: str = "") -> list[str]:
+    """A line of a signed text in printable ASCII. The rows after the first begin with ``prefix``."""
+    # A carriage return ends a comment in Cedar. The rule behind it must not look like a part of that comment.
+    first, *others = re.split(r"(?<=\r)(?=.)", line)
+    rows = [first, *(prefix + each for each in others)]
+    # A letter that is invisible, or looks like another one, could keep a `forbid` from ever matching.
+    return [each if each.isascii() and each.isprintable() else ascii(each)[1:-1] for each in rows]
 
 
 def _changed_lines(name: str, old: list[str], new: list[str]) -> Iterator[str]:
     for group in _BoundedMatcher(old, new).get_grouped_opcodes(8):
         yield f"  {name}:"
         if len(name) > 200:  # the budget counts a path only once
-            name = f"{name[:200]}…"
+            name = f"{name[:200]}..."
         for tag, old_start, old_end, new_start, new_end in group:
             if tag == "equal":
                 yield from (f"    {each}" for each in old[old_start:old_end])
@@ -295,7 +305,7 @@ def _flat(path: str, value: object) -> Iterator[tuple[str, _Fact]]:
     elif isinstance(value, list) and any(isinstance(each, dict) for each in value):
         yield path, _Fact("\n".join(_shown(path, each) for each in value), json.dumps(value))
     else:
-        text = value if isinstance(value, str) and "\n" in value else _shown(path, value)
+        text = value if isinstance(value, str) and ("\n" in value or "\r" in value) else _shown(path, value)
         yield path, _Fact(text, json.dumps(value))
 
 

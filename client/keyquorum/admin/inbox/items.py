@@ -274,6 +274,10 @@ class OperatorView:
             notes.append("  You have not seen the version that it replaces. So it is shown in full.")
         elif last and not document.replaces:
             notes.append("  It names no predecessor. So it is shown in full.")
+        # The coordinator could withhold a removal, until operators cancel it with an unrelated change.
+        rival = register.last(document.slot)
+        if rival and rival.digest != document.digest and rival.replaces == document.replaces and self.can_enter(rival):
+            notes.append(f"  It cancels {rival.title}, which enough operators have signed, but the ledger lacks.")
         if before is None:
             return (*notes, *self._in_full(document))
         return (*notes, *differences(before, document, register))

@@ -70,11 +70,12 @@ def plan(
     needed = _needed(drafts, view, now)
     # The first roster with an oldest release is itself the id. So this is the id of the roster that will be in force.
     cluster_id = (needed[0] if needed else register.chain[-1]).roster.cluster_id
-    bodies, drafts = list(_bodies(declared, requests, view, file.parent)), []
+    bodies = [(kind, body, now + _YEAR) for kind, body in _bodies(declared, requests, view, file.parent)]
+    drafts = []
     if cluster_id:  # a new custodian finds only changes in the ledger
-        bodies = [*_earlier_bodies(view, {kind for kind, _ in bodies}), *bodies]
-    for kind, body in bodies:
-        made = Bulletin(own.cluster, kind, 1, now - EARLY, now + _YEAR, body)
+        bodies = [*_earlier_bodies(view, {kind for kind, _, _ in bodies}, now), *bodies]
+    for kind, body, end in bodies:
+        made = Bulletin(own.cluster, kind, 1, now - EARLY, end, body)
         if kind != MEMBERS:
             kind_named(kind).read(made)
         version = view.next_version(Document.peek(sign_bulletin(made, ())).slot)
@@ -82,22 +83,28 @@ def plan(
     return needed + _needed(drafts, view, now, again=again)
 
 
-def _earlier_bodies(view: OperatorView, declared: set[str]) -> Iterator[tuple[str, Mapping[str, object]]]:
+def _earlier_bodies(
+    view: OperatorView, declared: set[str], now: int
+) -> Iterator[tuple[str, Mapping[str, object], int]]:
     """The bulletins that need a new version although the file does not describe them, such as the revocations.
 
-    They are from before the cluster had an id, or lack signatures that the board no longer takes."""
+    They are from before the cluster had an id, or lack signatures that the board no longer takes. Each has its
+    kind, body and end date."""
     for slot, last in view.register.accepted.items():
         base = view.base(slot)
         if base is None or base.kind in declared:
             continue
         if not base.cluster_id:
-            yield base.kind, base.body
+            yield base.kind, base.body, now + _YEAR
         elif view.needs_successor(base):
             body = base.body
             if base.kind == REVOCATIONS.name:
                 with suppress(MalformedError):  # no coordinator holds a malformed list
                     body = body_after_void(peek_bulletin(base.envelope), peek_bulletin(last.envelope))
-            yield base.kind, body
+                yield base.kind, body, now + _YEAR
+            elif now < base.expires_at:
+                # The coordinator can remove signatures from its answer. That must not prolong a replaced document.
+                yield base.kind, body, base.expires_at
 
 
 def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool = False) -> list[Document]:
@@ -152,7 +159,7 @@ def _is_withheld(complete: Document | None, in_force: Document) -> bool:
 
 
 def _serves_as(there: Document, draft: Document, now: int) -> bool:
-    if there.expires_at - now < _RENEW:
+    if there.expires_at < min(now + _RENEW, draft.expires_at):
         return False
     if draft.kind != ROSTER:
         return (there.cluster_id, there.body) == (draft.cluster_id, draft.body)

@@ -302,5 +302,6 @@ def show_bulletin(made: Bulletin, signed: list[str] | None, as_json: bool, *, bo
     elif body:
         import json
 
-        for each in json.dumps(made.body, indent=2, ensure_ascii=False, sort_keys=True).split("\n"):
+        # JSON escapes the letters that are invisible, or look like others.
+        for each in json.dumps(made.body, indent=2, sort_keys=True).split("\n"):
             output.detail(each)

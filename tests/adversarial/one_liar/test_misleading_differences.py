@@ -1,0 +1,138 @@
+"""One operator or the coordinator tries to get a signature or an approval for more than people have read."""
+
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.cli.operators.bulletin import show_bulletin
+from keyquorum.console.rendering import render
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from keyquorum_core.policy.bundle import PolicyBundle, policy_kind
+from tests.adversarial.ledger import test_hidden_changes as hidden
+from tests.adversarial.ledger.test_hidden_changes import DAY, OPERATORS, agree, key_of, owners_at
+from tests.adversarial.operators.test_one_hostile_operator import next_members
+from tests.adversarial.operators.test_successors_of_void_documents import stated
+from tests.adversarial.operators.test_unseen_and_void_documents import post
+from tests.support import policies
+
+founded, scene = hidden.founded, hidden.scene
+SAME = {"classifications": ["research", "medical"]}
+RULE = 'when { resource.classification == "medical" }\nunless { !principal.development }'
+SANCTIONS = "sanctions-list"
+
+
+def in_use(scene, kind):
+    scene.deliver("ch-1")
+    found = peek_bulletin((scene.root / "ch-1/bulletins" / f"{kind}.json").read_bytes())
+    with scene.custodian("ch-1") as node:
+        assert node.bulletins.digest(kind) == found.digest
+    return found
+
+
+def permits(scene, **request):
+    engine = policy_kind(policies.CUSTODIAN).read(in_use(scene, "policy"))
+    return engine.decide_afresh(policies.release(**request))[0]
+
+
+def edited_policy(scene, old, new):
+    last = scene.board.register.last(CUSTODIANS_POLICY)
+    files = dict(last.body["policies"])
+    files["medical.cedar"] = files["medical.cedar"].replace(old, new)
+    return replace(last.content, version=last.version + 1, replaces=last.digest, body={**last.body, "policies": files})
+
+
+def cosigned(scene, made):
+    """per proposes it. Returns what quinn and the admin of ch-1 have read before they agreed."""
+    scene.deliver("ch-1").choose("review")
+    post(scene, made, "per")
+    in_inbox = scene.client("quinn", "sign", made.digest)
+    delivery = scene.deliver("ch-1")
+    ((document, in_review),) = delivery.waiting()
+    delivery.approve(document)
+    return in_inbox, "\n".join(in_review)
+
+
+@pytest.mark.parametrize("twin", ["medic\u0430l", "medi\u034fcal", "medical\ufe0f"])
+def test_a_policy_shows_letters_that_look_alike_or_are_invisible(scene, twin):
+    """The change looks like an indentation, and permits simulated hardware."""
+    simulated = {"classification": "medical", "to": policies.worker(development=True)}
+    assert not permits(scene, **simulated)
+    read = cosigned(scene, edited_policy(scene, RULE, "  " + RULE.replace("medical", twin)))
+    assert permits(scene, **simulated)
+    assert [twin in each for each in read] == [False, False]
+
+
+def test_a_file_and_the_console_show_such_letters(scene, capsys):
+    made = edited_policy(scene, '== "medical"', '== "medic\u0430l"')
+    show_bulletin(made, None, as_json=False, body=True)
+    decided = [SimpleNamespace(document=made, bundle=PolicyBundle.read(made.body))]
+    page = render("policy", users=[], classifications=[], decided=decided, error=None, profile={"operator": 1}, now=0)
+    assert ["medic\\u0430l" in each for each in (capsys.readouterr().out, page.body.decode())] == [True, True]
+
+
+def test_a_rule_is_never_shown_as_a_comment(scene):
+    rule = '@id("all") permit (principal, action, resource);'
+    assert not permits(scene, classification="other")
+    read = cosigned(scene, edited_policy(scene, "not this file.", f"not this file. Never write:\r{rule}"))
+    assert permits(scene, classification="other")
+    assert ["//" in line for each in read for line in each.split("\n") if rule in line] == [False, False]
+
+
+def withheld_sanction(scene, monkeypatch, *, strips):
+    """The list in force ends tomorrow. The coordinator has withheld its successor for an hour."""
+    now = int(time.time())
+    dates = {"issued_at": now - 3600, "expires_at": now + DAY}
+    first = post(scene, next_members(scene, kind=SANCTIONS, body={"entries": []}, replaces="", **dates), "olga", "per")
+    answer = stated(scene, monkeypatch)
+    body = {"entries": [{"kind": "owner", "name": "mallory", "classes": []}]}
+    post(scene, replace(first, version=3, replaces=first.digest, body=body), "olga", "per")
+    if strips:
+        stripped = sign_bulletin(first, [key_of(scene, "olga")])
+        assert name_of(stripped).digest == first.digest  # the client checks only this
+        answer[SANCTIONS] = Document.peek(stripped)
+    return first
+
+
+@pytest.mark.parametrize("strips", [False, True])
+def test_apply_prolongs_only_what_the_file_describes(scene, monkeypatch, strips):
+    first = withheld_sanction(scene, monkeypatch, strips=strips)
+    for each in agree(scene, **SAME):
+        scene.enter(scene.inbox("olga").view().documents[each.digest].envelope)
+    assert in_use(scene, SANCTIONS).expires_at == first.expires_at
+
+
+def test_a_repeated_apply_makes_one_successor(scene, monkeypatch):
+    withheld_sanction(scene, monkeypatch, strips=True)
+    file = {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory"), **SAME}
+    assert scene.apply(**file)[0].digest == scene.apply(**file)[0].digest
+
+
+def test_a_cosigner_is_told_that_a_list_cancels_a_withheld_removal(scene, monkeypatch):
+    stated(scene, monkeypatch)
+    body = scene.board.members()
+    del body["owner mallory"]
+    post(scene, next_members(scene, body=body, issued_at=int(time.time()) - 3600), "olga", "per")
+    bob = scene.request("bob")
+    made = scene.inbox("olga").sign(bob.digest, bob.words)
+    assert "It cancels members, version 2" in str(scene.inbox("per").item(made.digest).changes)
+
+
+def test_a_review_shows_the_return_of_an_owner_whose_removal_it_has_approved(scene):
+    """The coordinator shows the removal on the board, and gives ch-1 both leaves together."""
+    scene.deliver("ch-1").choose("review")
+    scene.board.lie = lambda items: [*items, scene.request("mallory").encode()]
+    agree(scene, owners=["alice"], **SAME)
+    delivery = scene.deliver("ch-1", enter=False)
+    ((removal, _),) = delivery.waiting()
+    delivery.approve(removal)
+    scene.enter_signed()
+    agree(scene, owners=["alice", "bob", "mallory"], **SAME)
+    ((document, changes),) = scene.deliver("ch-1").waiting()
+    delivery.approve(document)
+    scene.deliver("ch-1")
+    assert owners_at(scene) == ["alice", "bob", "mallory"]
+    assert "+ owner mallory" in str(changes)
