@@ -38,6 +38,21 @@ class Voters:
         witnesses = {each.name: each.keys for each in other.independent}
         return found | {each.name for each in self.roster.independent if witnesses.get(each.name) == each.keys}
 
+    def could_deceive(self, absent: Collection[str], later: Roster) -> bool:
+        """Whether an attacker without a quorum of the ``later`` roster could keep a fork going for these custodians,
+        which have missed that roster."""
+        keys = {each.id: each.witness_key for each in later.custodians}
+        # Keys that were removed or replaced may be stolen.
+        stolen = {each.id for each in self.roster.custodians if keys.get(each.id) != each.witness_key}
+        for corrupt in later.quorum_of().maximal_unqualified_sets:
+            # The rule is stricter. The absent ones may still count the voters of an even smaller committee.
+            if self.trust.quorum.is_qualified(corrupt):
+                return True
+            held = {*stolen, *corrupt}
+            if self.trust.quorum.is_qualified(held) and self.trust.decides({*held, *absent}):
+                return True
+        return False
+
     def reached(self, values: Mapping[str, int], remaining: Collection[str]) -> int:
         """The highest time or size that enough of the ``remaining`` voters have reached to decide; or 0."""
         return self.trust.decided_at({name: value for name, value in values.items() if name in remaining})

@@ -7,7 +7,7 @@ does while the decided roster withdraws something from the installed one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 
 from keyquorum_core.changes import handover
@@ -221,6 +221,7 @@ class Decisions:
             same_log = before.roster.log_key == self._roster.log_key and before is not self._in_earlier_log
             if same_log and before.trust.decides(cosigned & remaining):
                 if self._meets_custodians(before, cosigned, staying):
+                    needed |= self._must_read(before, leaf, staying - cosigned)
                     continue
             # The old witnesses could have decided another history with the custodians that left.
             elif same_log and (before.trust.decides(remaining) or (before.trust.independent and not is_blank)):  # check
@@ -237,6 +238,31 @@ class Decisions:
             self._waits = f"it needs the cosignatures of {', '.join(sorted(needed - cosigned))}"
             return False
         return True
+
+    def _must_read(self, before: Voters, leaf: InForce, absent: set[str]) -> set[str]:
+        """Those ``absent`` custodians that must cosign a later roster's ``leaf``, although the others could decide."""
+        later = self._voters(leaf.digest)
+        # This custodian decides nothing after its own removal.
+        if self._me not in later.custodians:
+            return set()
+        absent = absent & before.remaining(later.roster, self._has_renewed)
+        counted = {before, *(each for name in absent for each in self._counted_by(name, leaf))}
+        # A custodian that misses the leaf goes on counting the old voters.
+        if absent and any(each.could_deceive(absent, later.roster) for each in counted):  # check
+            return absent
+        return set()
+
+    def _counted_by(self, name: str, leaf: InForce) -> Iterator[Voters]:
+        """The voters before this leaf that a custodian may still count, back to the last roster that it has decided."""
+        later = self._voters(leaf.digest)
+        while (found := self._changes.at(ROSTER.tag, leaf.index)) is not None:
+            voters = self._voters(found.digest)
+            if name not in voters.remaining(later.roster, self._has_renewed):
+                return
+            yield voters
+            if self._changes.newest(self._changes.word(found, voters.roster.custodian(name).identity).topic):
+                return
+            leaf, later = found, voters
 
     def _meets_custodians(self, before: Voters, cosigned: set[str], staying: set[str]) -> bool:
         """Whether an honest custodian of that roster has cosigned."""

@@ -174,6 +174,9 @@ class _Log:
     def word(self, roster: InForce, custodian) -> _Word:
         return _Word(self.before(roster.index + 1)[0], custodian.fingerprint)
 
+    def newest(self, _word: _Word) -> None:
+        """An absent custodian's word could only spare the others a wait."""
+
     def has(self, topic) -> bool:
         if isinstance(topic, _Word):
             assert self.said is not None, "the search assumes that only a custodian without a decided roster asks"
