@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -245,6 +245,10 @@ class JobMethods:
         job, connection = job_id_of(job_id), self._session.connection("owner")
         await self.wait(job, timeout=timeout, progress=progress)
         outcome = await self._outcome(connection, job)
+        # With an old roster, the file would lack the proof that the owner needs after a change of the custodians.
+        if (changes := self._session.changes("owner")) is not None:
+            with suppress(KeyquorumError):  # a result can be fetched while the custodians are away
+                await changes.ask()
         await packed.fetch_packed(connection, self._session.profile, job, outcome, Path(out), progress or silent)
 
     async def _hand_in(

@@ -2,12 +2,14 @@
 
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum.cli import run
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.profile import load_profile
+from keyquorum.jobs import methods
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import peek_roster, sign_roster
@@ -69,6 +71,17 @@ async def test_a_running_client_and_its_file_follow_a_quorum(changed):
     # A script that follows by hand still works, but cannot go back.
     assert run(["roster", "follow", *map(str, files), "--profile", str(profile.path)]) == 0
     assert run(["roster", "follow", str(files[0]), "--profile", str(profile.path)]) == 1
+
+
+async def test_a_courier_follows_the_roster_before_it_fetches_a_packed_result(changed, monkeypatch):
+    committee, profile, rosters = changed
+    connection, used = Coordinator(committee, rosters), []
+    session = SimpleNamespace(
+        profile=profile, connection=lambda _: connection, changes=lambda _: Changes(connection, profile)
+    )
+    monkeypatch.setattr(methods.packed, "fetch_packed", AsyncMock(side_effect=lambda *_: used.append(profile.roster)))
+    await methods.JobMethods.fetch_packed(AsyncMock(_session=session), "a" * 26, "result.kqr")
+    assert used == [committee.roster]
 
 
 async def test_one_custodian_moves_no_client_and_its_statement_does_not_count(changed):
