@@ -332,6 +332,7 @@ def _members(roster: Roster) -> Iterator[tuple[str, object]]:
     if roster.oldest_release:
         yield "oldest release", f"{roster.oldest_release}; older nodes stop working, and this cannot be undone"
         yield "cluster id", roster.cluster_id
+    yield "a quorum is", roster.quorum_of().words()
     yield "quorum rule", jcs.dumps(roster.quorum_of().rule).decode()
     for each in roster.custodians:
         yield f"custodian {each.id}", f"in {each.jurisdiction} {each.place}"
