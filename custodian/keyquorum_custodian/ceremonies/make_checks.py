@@ -234,10 +234,12 @@ def _replaces_left_out(seat: CeremonySeat, plan: CeremonyPlan) -> bool:
 def _replaces_imported(seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate) -> bool:
     """Whether the plan follows the imported epoch, which this custodian lacks. A repair is impossible if that epoch is
     destroyed or lost."""
-    imports = [each.means.partition("/") for each in seat.changes.restricting(old_key(plan.key_id))]
+    imports = seat.changes.restricting(old_key(plan.key_id))
     if not imports or not plan.certificate:
         return False
-    return all(digest == plan.certificate and before.plan.epoch <= int(number) for number, _, digest in imports)
+    # The ledger takes only a successor of its own import. A liar's list in a lost fork must not forbid that one.
+    number, _, digest = imports[0].means.partition("/")
+    return digest == plan.certificate and before.plan.epoch <= int(number)
 
 
 def _check_signers(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan, signers: Sequence[str]) -> None:

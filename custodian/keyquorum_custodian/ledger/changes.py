@@ -295,7 +295,8 @@ class Changes:
 
     def _state_of(self, tag: str, size: int) -> TopicState:
         newest = self.at(tag, MAX_INTEGER)
-        kept = _strictest(tag, self.kept(tag, MAX_INTEGER))
+        # A change in a fork could otherwise end a kept restriction at the clients.
+        kept = _strictest(tag, self.kept(tag, self.decided_size))
         return TopicState(tag, *_stated(newest), *_stated(self.at(tag, size)), *_stated(kept))
 
     @property

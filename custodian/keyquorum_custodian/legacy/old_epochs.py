@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.changes.state import meaning
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import write_members
@@ -39,7 +40,7 @@ class OlderEpochs:
         changes, roster = self._changes, self._changes.roster
         if roster is None or not self._is_due():
             return []
-        if any(each.means == roster.digest for each in changes.restricting(Topic(KIND, me))):
+        if meaning(Topic(KIND, me), changes) == roster.digest:  # a kept list can be void in the new log
             return []
         if roster.digest not in self._signed:
             entries, now, offer = self._entries(), int(clock()), []

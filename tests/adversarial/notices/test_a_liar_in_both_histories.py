@@ -64,12 +64,12 @@ def test_a_name_of_a_fork_comes_with_a_warning(own, monkeypatch, caplog, command
         with pytest.raises(KeyquorumError, match="was removed"):
             run(require_meant(session, header))
         assert held.means == header.digest
+    elif command == "show":
+        with pytest.raises(KeyquorumError, match="has left out this push"):
+            run(require_meant(session, header))
+        assert held is None
     else:
-        run(
-            require_meant(session, header)
-            if command == "show"
-            else warn_of_other_meanings(session, [header.description])
-        )
+        run(warn_of_other_meanings(session, [header.description]))
         assert held is None
     assert "may never" in caplog.text
 

@@ -1,0 +1,120 @@
+"""A change that is kept from a lost log restricts beside the log's own, and lets a key return to service."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.data.small.epochs import Epochs
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, ceremony_topic
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from tests.adversarial.ceremonies.test_imported_epochs import never_got
+from tests.adversarial.ledger.test_epochs_in_continuations import continue_with, shown
+from tests.adversarial.owners import test_delegates, test_transfers
+from tests.adversarial.promises import test_epochs_in_the_ledger
+from tests.adversarial.running import test_kept_transfers
+from tests.adversarial.running.test_kept_epochs import list_of
+from tests.adversarial.running.test_kept_from_a_fork import CUT_OFF, HONEST, LIAR
+from tests.adversarial.running.test_kept_transfers import limit, session_of
+from tests.support import ceremonies
+from tests.support.ceremonies import Make, certificate_of, refused
+from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.promises import open_committee
+from tests.support.scenes.transitions import enter_offers, vouch, withhold_decisions
+
+c, five, own = test_kept_transfers.c, test_epochs_in_the_ledger.five, test_delegates.own
+template, scene = test_transfers.template, test_transfers.scene
+
+
+def test_a_kept_certificate_hides_no_cancellation(five):
+    make = Make.rotate(five, "key-1", present=five.ids[1:]).confirm()
+    fork = five.ledger.fork(five.ledger.size)
+    fork.enter(make.certificate)
+    vouch(five, [CUT_OFF], log=fork)
+    five.ledger.enter(test_epochs_in_the_ledger.cancellation(five, make.id))
+    continue_with(five, five.ledger.contents)
+    outcomes = five.nodes[CUT_OFF].changes.restricting(ceremony_topic(make.id))
+    assert [each.means for each in outcomes] == [CANCELLED, COMPLETED]
+    with pytest.raises(StateError, match="cancelled first"):
+        Make(five, replace(five.plan("key-2"), ceremony_id=make.id)).propose_one(CUT_OFF)
+
+
+def test_a_kept_withdrawal_ends_a_delegation_that_the_log_lists(own):
+    own.delegate(own.person())
+    own.serves(own.asks(own.alice))
+    withhold_decisions(own.committee)
+    before = dict(own.committee.ledger.contents)
+    enter(own.committee, test_delegates.ends_alice(own, "withdrawn"))
+    continue_with(own.committee, before)
+    own.node = own.committee.nodes["ch-1"]
+    own.refuses(own.asks(own.alice), "DELEGATION", "delegate")
+
+
+def lose(c, change):
+    fork = c.ledger.fork(c.ledger.size)
+    fork.enter(change)
+    for name in c.ids:
+        vouch(c, [name], log=fork)
+    continue_with(c, c.ledger.contents)
+
+
+def test_the_client_ends_a_kept_limit_only_with_a_decided_one(c):
+    lose(c, limit(c, c.owner, 2))
+    c.clock.now += 60
+    c.ledger.enter(limit(c, c.owner, 1))
+    for name in c.ids:
+        vouch(c, [name])
+    scope = SimpleNamespace(owner="alice", key_id="key-1", name="notes")
+    epochs = Epochs(session_of(c), scope, c.owner.identity.public)
+    with pytest.raises(StateError, match="may no longer decrypt"):
+        asyncio.run(epochs.require_permitted(1))
+    vouch(c)
+    asyncio.run(epochs.require_permitted(1))
+
+
+def test_a_change_still_restricts_and_warns_after_a_second_continuation(c):
+    change = limit(c, c.owner, 2)
+    lose(c, change)
+    continue_with(c, c.ledger.contents)
+    enter_offers(c, *c.ids)
+    vouch(c)
+    node = c.nodes[HONEST]
+    assert [each.means for each in node.changes.restricting(name_of(change).topic)] == ["2"]
+    assert any("new ledger lacks" in each for each in node.ledger_warnings())
+
+
+def test_a_liars_kept_list_does_not_stop_the_replacement_of_a_lost_epoch(tmp_path):
+    """ch-1 has missed epoch 2. In its fork, the liar lists an invented later one."""
+    with open_committee(tmp_path, 3) as (three, _):
+        Make.rotate(three, "key-1").activate()
+        never_got(SimpleNamespace(committee=three), "key-1", 2, [CUT_OFF])
+        let_ledger_decide(three)
+        for name in (CUT_OFF, HONEST):
+            three.ledger.enter(list_of(three, name))
+        fork, true = three.ledger.fork(three.ledger.size), list_of(three, LIAR)
+        change = peek_bulletin(true)
+        change = replace(change, body={**change.body, "epochs": [f"key-1/9/{'b' * 64}"]})
+        fork.enter(sign_bulletin(change, [three.nodes[LIAR].identity]))
+        vouch(three, [CUT_OFF], log=fork)
+        three.ledger.enter(true)
+        continue_with(three, three.ledger.contents)
+        make = Make.rotate(three, "key-1", kind=Kind.GENERATE)
+        for name in three.ids:
+            ceremonies.approve(three, name, make.envelope)
+        enter(three, make.confirm().certificate)
+        assert shown(three, certificate_of(three, "key-1", 3)[1]) == "active"
+
+
+def test_a_kept_transfer_passes_on_no_data_and_no_keys(scene):
+    before, giver = list(scene.committee.ledger.contents), scene.hospital.identity.public
+    scene.miss_decisions()
+    scene.transfer()
+    scene.continues(*before)
+    control, heir = scene.node.control, scene.bob.identity.public
+    refused(Reason.LEDGER_UNWITNESSED, control.steps_between, giver.fingerprint, heir.fingerprint)
+    refused(Reason.LEDGER_UNWITNESSED, control.require_owner, "hospital", giver, scene.node.withdrawn.current())
+    assert scene.asks(scene.heir, scene.header) is Reason.LEDGER_UNWITNESSED
