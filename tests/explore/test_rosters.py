@@ -100,8 +100,9 @@ def test_each_other_check_exists(part):
 
 
 @pytest.mark.parametrize("first", FIRST, ids=lambda first: first.title)
-def test_every_custodian_serves_again_whatever_it_remembers(rules, first):
+def test_every_custodian_serves_again_whatever_it_remembers(first):
     """After a fork, the further roster is a continuation. Without one, only the stated limit needs it."""
+    rules = Rules(waits_for_absent=True)
     length = 2 if first in (THREE, WITNESSED) or "KEYQUORUM_EXPLORE" in os.environ else 1
     for last in first.chains(length):
         assert not [str(each) for each in stuck(rules, last, "continue")]

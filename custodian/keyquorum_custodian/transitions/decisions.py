@@ -15,7 +15,8 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.changes.voters import Voters
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.operators.roster import Roster, peek_roster
+from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.operators.roster import Roster, RosterCustodian, peek_roster
 from keyquorum_core.operators.succession import only_adds
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
@@ -221,7 +222,6 @@ class Decisions:
             same_log = before.roster.log_key == self._roster.log_key and before is not self._in_earlier_log
             if same_log and before.trust.decides(cosigned & remaining):
                 if self._meets_custodians(before, cosigned, staying):
-                    needed |= self._must_read(before, leaf, staying - cosigned)
                     continue
             # The old witnesses could have decided another history with the custodians that left.
             elif same_log and (before.trust.decides(remaining) or (before.trust.independent and not is_blank)):  # check
@@ -237,32 +237,54 @@ class Decisions:
         if not needed <= cosigned:  # check
             self._waits = f"it needs the cosignatures of {', '.join(sorted(needed - cosigned))}"
             return False
+        if absent := self._must_read(earlier, leaf, cosigned):
+            self._waits = f"it needs the cosignatures of {', '.join(sorted(absent))}"
+            if int(leaf.means) > self._roster.version:
+                self._waits += ". New keys count only after this custodian has installed the roster"
+            return False
         return True
 
-    def _must_read(self, before: Voters, leaf: InForce, absent: set[str]) -> set[str]:
-        """Those ``absent`` custodians that must cosign a later roster's ``leaf``, although the others could decide."""
+    def _must_read(self, earlier: Sequence[Voters], leaf: InForce, cosigned: set[str]) -> set[str]:
+        """The custodians that must still cosign a roster's ``leaf``, although the others could decide (rule 8)."""
         later = self._voters(leaf.digest)
-        # This custodian decides nothing after its own removal.
-        if self._me not in later.custodians:
+        # This custodian decides nothing after its own removal. Without earlier voters, a quorum has confirmed the leaf.
+        if self._me not in later.custodians or not earlier:
             return set()
-        absent = absent & before.remaining(later.roster, self._has_renewed)
-        counted = {before, *(each for name in absent for each in self._counted_by(name, leaf))}
-        # A custodian that misses the leaf goes on counting the old voters.
-        if absent and any(each.could_deceive(absent, later.roster) for each in counted):  # check
-            return absent
-        return set()
+        counting: dict[str, tuple[Voters, set[str]]] = {}
+        for custodian in self._absent(later.roster, cosigned):
+            for voters in self._counted_by(custodian, leaf, earlier):
+                _, absent = counting.setdefault(voters.roster.digest, (voters, set()))
+                absent.add(custodian.id)
+        needed = set[str]()
+        for voters, absent in counting.values():
+            # A custodian that misses the leaf goes on counting the old voters.
+            if voters.could_deceive(absent, later.roster):  # check
+                needed |= absent
+        return needed
 
-    def _counted_by(self, name: str, leaf: InForce) -> Iterator[Voters]:
+    def _absent(self, later: Roster, cosigned: set[str]) -> list[RosterCustodian]:
+        """The other custodians of that roster whose newest keys have not cosigned it."""
+        if later.version <= self._roster.version:
+            names = {each.id for each in later.custodians} - cosigned
+            return [each for each in self._roster.custodians if each.id in names]
+        # A thief could cosign with the keys that this roster replaces.
+        heard = [each.witness_key for each in self._roster.custodians if each.id in cosigned]
+        return [each for each in later.custodians if each.id != self._me and each.witness_key not in heard]
+
+    def _counted_by(self, custodian: RosterCustodian, leaf: InForce, earlier: Sequence[Voters]) -> Iterator[Voters]:
         """The voters before this leaf that a custodian may still count, back to the last roster that it has decided."""
-        later = self._voters(leaf.digest)
-        while (found := self._changes.at(ROSTER.tag, leaf.index)) is not None:
+        size = MAX_INTEGER
+        while (found := self._changes.at(ROSTER.tag, size)) is not None:
             voters = self._voters(found.digest)
-            if name not in voters.remaining(later.roster, self._has_renewed):
+            # The id is enough: the coordinator can withhold a handover, and a removed custodian can return.
+            if found.index < leaf.index and custodian.id in voters.custodians:
+                yield voters
+            # A thief of its earlier keys could have signed their word.
+            if self._changes.newest(self._changes.word(found, custodian.identity).topic):
                 return
-            yield voters
-            if self._changes.newest(self._changes.word(found, voters.roster.custodian(name).identity).topic):
-                return
-            leaf, later = found, voters
+            size = found.index
+        # The log lacks the roster from before an upgrade.
+        yield from (each for each in earlier if custodian.id in each.custodians)
 
     def _meets_custodians(self, before: Voters, cosigned: set[str], staying: set[str]) -> bool:
         """Whether an honest custodian of that roster has cosigned."""

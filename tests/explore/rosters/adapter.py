@@ -79,7 +79,7 @@ def checks() -> list[str]:
 class Rules:
     """A private copy of the product's modules, in which the condition ``without`` is never true."""
 
-    def __init__(self, without: str = "") -> None:
+    def __init__(self, without: str = "", *, waits_for_absent: bool = False) -> None:
         code, words = _load(decisions, without), _load(confirmations, without)
         code["Voters"], code["is_confirmed"] = _load(voters, without)["Voters"], words["is_confirmed"]
         code["peek_roster"] = words["peek_roster"] = lambda content: content
@@ -89,6 +89,9 @@ class Rules:
         code["served_before"] = lambda disk, roster, me: disk.served_before
         code["has_signed_handover"] = lambda disk, topic: True  # the search forges none
         self._decisions = code["Decisions"]
+        # Words can end the wait of rule 8, so a search for attacks must not rely on it.
+        if not waits_for_absent:
+            self._decisions._must_read = lambda *_: set()
         self._confirmations = words["Confirmations"]
         self.run = lru_cache(maxsize=1 << 16)(self._run)
 
