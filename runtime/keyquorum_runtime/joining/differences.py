@@ -52,6 +52,7 @@ _STEPS_PER_LINE: Final = 64
 _MAX_STEPS: Final = 5_000_000
 _DURATION: Final = re.compile(r"(?:^|[/_])(?:seconds|age)$")
 _DATE: Final = re.compile(r"(?:^|[/_])(?:at|until)$")
+_HIDDEN: Final = re.compile(r"[^ -~]+")
 _UNITS: Final = (("day", 86400), ("hour", 3600), ("minute", 60), ("second", 1))
 _SAME_WORDS: Final = "The words are the same, but the digest is not. A false digest REMOVES the member"
 _SAME_CERTIFICATE: Final = "The certificate is the same, but its PEM text is not. Nodes of earlier releases can STOP"
@@ -225,7 +226,8 @@ def visible_rows(line: str, prefix: str = "") -> list[str]:
     first, *others = re.split(r"(?<=\r)(?=.)", line)
     rows = [first, *(prefix + each for each in others)]
     # A letter that is invisible, or looks like another one, could keep a `forbid` from ever matching.
-    return [each if each.isascii() and each.isprintable() else ascii(each)[1:-1] for each in rows]
+    # Backslashes and quotes stay as they are. Otherwise a string could seem to end at another place.
+    return [_HIDDEN.sub(lambda found: ascii(found[0])[1:-1], each) for each in rows]
 
 
 def _changed_lines(name: str, old: list[str], new: list[str]) -> Iterator[str]:

@@ -93,12 +93,14 @@ def _identities(roster: Roster) -> dict[str, str]:
 class Completion:
     """Each method looks once, does what this operator can do, and returns what is still awaited: nothing at the end.
 
-    All progress is kept by the cluster, so another operator can continue.
+    All progress is kept by the cluster, so another operator can continue. ``unconfirmed`` are the documents that the
+    plan has left alone, although the custodians did not confirm them.
     """
 
-    def __init__(self, inbox: Inbox, documents: Sequence[Document]) -> None:
+    def __init__(self, inbox: Inbox, documents: Sequence[Document], unconfirmed: Sequence[Document] = ()) -> None:
         self._inbox = inbox
         self._documents = documents
+        self._unconfirmed = unconfirmed
         self._ordered: dict[KeyStep, tuple[str, float]] = {}
         self._failed: dict[str, KeyquorumError] = {}
         self.has_ordered = False
@@ -107,6 +109,7 @@ class Completion:
     def documents(self) -> str:
         """Raises ``APPROVAL`` or ``ROLLBACK`` if a document must be proposed again."""
         view = self._inbox.view()  # only one, because the board could drop a document between two
+        self._require_unreplaced(view)
         return self._unsigned(view) or self._not_in_use(view)
 
     def keys(self) -> str:
@@ -131,6 +134,17 @@ class Completion:
 
     # -- documents -----------------------------------------------------------------------------------------------------
 
+    def _require_unreplaced(self, view: OperatorView) -> None:
+        """The coordinator could invent an outage and show an old board, so that the file seems to need no change."""
+        for each in self._unconfirmed:
+            base = view.base(each.slot)
+            if base is None or base.digest != each.digest:
+                raise RefusedError(
+                    Reason.ROLLBACK,
+                    f"the plan has compared the file with {each.title}, which is not the version in force",
+                    next_step="Run `keyquorum cluster apply` again.",
+                )
+
     def _unsigned(self, view: OperatorView) -> str:
         items, names = {each.digest: each for each in view.items()}, dict[str, None]()
         for document in self._documents:
@@ -150,10 +164,14 @@ class Completion:
 
     def _not_in_use(self, view: OperatorView) -> str:
         newest = view.register.chain[-1]
-        documents = {each.digest: each for each in (newest, *self._documents)}
+        documents = {each.digest: each for each in (newest, *self._documents, *self._unconfirmed)}
         outcomes = self._inbox.outcomes(documents)
         undecided = [documents[digest] for digest, each in outcomes.items() if not Needs.DECISION.is_met_by(each)]
+        # The coordinator could withhold signatures, so that no one is asked about a document.
+        undecided += [each for each in self._unconfirmed if each.digest not in outcomes]
         for each in undecided:
+            if each in self._unconfirmed:
+                continue
             if each.kind != ROSTER and not Needs.LEDGER.is_met_by(outcomes[each.digest]) and view.is_stale(each):
                 # This is not the outcome "failed": the coordinator could withhold its predecessor, and enter both.
                 raise RefusedError(

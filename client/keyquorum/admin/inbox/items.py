@@ -274,13 +274,31 @@ class OperatorView:
             notes.append("  You have not seen the version that it replaces. So it is shown in full.")
         elif last and not document.replaces:
             notes.append("  It names no predecessor. So it is shown in full.")
-        # The coordinator could withhold a removal, until operators cancel it with an unrelated change.
-        rival = register.last(document.slot)
-        if rival and rival.digest != document.digest and rival.replaces == document.replaces and self.can_enter(rival):
-            notes.append(f"  It cancels {rival.title}, which enough operators have signed, but the ledger lacks.")
+        notes += self._cancels_complete(document.slot, document.replaces, document.digest)
+        notes += self._cancels_own(document)
         if before is None:
             return (*notes, *self._in_full(document))
         return (*notes, *differences(before, document, register))
+
+    def _cancels_complete(self, slot: str, replaces: str, digest: str = "") -> Iterator[str]:
+        """A note if a change with this predecessor makes the board's newest complete version void."""
+        # The coordinator could withhold a removal, until operators cancel it with an unrelated change.
+        rival = self.register.last(slot)
+        if rival is None or rival.digest == digest or not self.can_enter(rival):
+            return
+        # It could withhold several versions in a row. The newest of them then names another predecessor.
+        newest = (self.in_ledger or {}).get(slot)
+        if replaces in (rival.replaces, newest.digest if newest else ""):
+            yield f"  It cancels {rival.title}, which enough operators have signed, but the ledger lacks."
+
+    def _cancels_own(self, document: Document) -> Iterator[str]:
+        """A note for each proposal of this operator that another operator's change makes void."""
+        if not document.signers or self._identity in document.signers:
+            return
+        # The coordinator could hide the signatures that have completed it.
+        for own in self.signed(document.slot):
+            if own.replaces == document.replaces:
+                yield f"  It cancels {own.title}, which you have signed."
 
     def _in_full(self, document: Document) -> tuple[str, ...]:
         """All values of a document, and what it lacks of the ledger's version, the base, and its predecessor."""
@@ -384,6 +402,8 @@ class OperatorView:
         lists = [self.members(), *(each.body for each in self.signed(MEMBERS))]
         if any(each.get(str(request), request.digest) != request.digest for each in lists):
             changes.append(f"- the current {request}, who has other keys")
+        cluster_id = self.register.chain[-1].roster.cluster_id
+        changes += self._cancels_complete(MEMBERS, self.replaced_by_next(MEMBERS, cluster_id))
         if sum(str(each) == str(request) for each in self.register.requests.values()) > 1:
             changes.append("  Several requests have this name. Only the words tell them apart.")
         return Item(

@@ -70,7 +70,7 @@ def plan(
     needed = _needed(drafts, view, now)
     # The first roster with an oldest release is itself the id. So this is the id of the roster that will be in force.
     cluster_id = (needed[0] if needed else register.chain[-1]).roster.cluster_id
-    bodies = [(kind, body, now + _YEAR) for kind, body in _bodies(declared, requests, view, file.parent)]
+    bodies = [(kind, body, now + _YEAR) for kind, body in _bodies(declared, requests, view, file.parent, again=again)]
     drafts = []
     if cluster_id:  # a new custodian finds only changes in the ledger
         bodies = [*_earlier_bodies(view, {kind for kind, _, _ in bodies}, now), *bodies]
@@ -233,7 +233,7 @@ def _roster(
 
 
 def _bodies(
-    declared: Declaration, requests: list[JoinRequest], view: OperatorView, folder: Path
+    declared: Declaration, requests: list[JoinRequest], view: OperatorView, folder: Path, *, again: bool
 ) -> Iterator[tuple[str, Mapping[str, object]]]:
     if files := declared.policies:
         if isinstance(files, str):
@@ -261,12 +261,28 @@ def _bodies(
             next_step="Run `keyquorum revoke hardware` for the machine. Then keep its `region` and `hardware` in "
             "`workers`, under a new name and without words. A file without `workers` removes no worker or pool.",
         )
+    elif "worker" in declared.members and _has_withheld_inventory(view, again=again):
+        raise StateError(
+            Reason.STATE,
+            "a signed inventory can still come into force, and the one that cancels it cannot be empty",
+            next_step="List a machine that you trust in `workers`, with its `region` and `hardware`. Or run "
+            "`keyquorum revoke hardware` for the unwanted machine, and list that one under a new name without words.",
+        )
     if declared.issuers is not None:
         yield "issuers", {name: _issuer(name, each, folder) for name, each in declared.issuers.items()}
     members = _members(declared, requests, view.members())
     _require_own_drill_identity(view.register.admitted("coordinator", "owner", members=members))
     view.require_one_name_each(members)
     yield MEMBERS, members
+
+
+def _has_withheld_inventory(view: OperatorView, *, again: bool) -> bool:
+    """Whether the coordinator could enter a first inventory that this plan should cancel."""
+    complete = view.register.last(INVENTORY.name)
+    if complete and view.can_enter(complete):
+        return True
+    # The coordinator could hide the signatures that have completed this operator's proposal.
+    return again and any(each.cluster_id for each in view.signed(INVENTORY.name))
 
 
 def _require_same_hardware(declared: Declaration, workers: Mapping[str, JoinRequest], base: Document | None) -> None:

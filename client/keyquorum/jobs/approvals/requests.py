@@ -115,7 +115,10 @@ def open_request(content: bytes, cluster_id: str) -> Opened:
     labels = f"  epoch {document.epoch}, export control {document.export_control or 'none'}"
     lines = _key_lines(document, where) if isinstance(document, KeyRequest) else _job_lines(document, where)
     scope = request.asker.for_document(hashlib.sha256(request.document).hexdigest())
-    return Opened(change.digest, request, scope, (*lines, labels, *_workload_lines(document.delegate)))
+    lines = (*lines, labels, *_workload_lines(document.delegate))
+    # With a letter that looks like another one, a trusted file could seem to be the one that the job runs.
+    escaped = tuple(each.encode("ascii", "backslashreplace").decode() for each in lines)
+    return Opened(change.digest, request, scope, escaped)
 
 
 def _key_lines(request: KeyRequest, where: str) -> tuple[str, ...]:
