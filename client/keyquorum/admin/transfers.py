@@ -197,6 +197,12 @@ class TransferMethods:
                 next_step=f"See `keyquorum identity show {owner}`. If that owner is revoked, removed or replaced, give"
                 " its public key file or its fingerprint with --old-identity.",
             )
+        # The coordinator could invent an identity with this name, and sign a transfer with it.
+        if old_identity is not None and not found.by_operators and giver != await self._fingerprint_of(owner):
+            _LOG.warning(
+                "warning: no quorum confirms that %s was an identity of %s. Compare it with your own records",
+                *(giver, owner),
+            )
         value, now = Acceptance(me.owner, me.identity, found.digest), int(self._session.clock())
         last = _last_moment((await changes.read([value.topic])).statements, now, PATIENCE)
         signer = (await self._session.unlocked("owner")).identity

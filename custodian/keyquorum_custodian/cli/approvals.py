@@ -56,8 +56,9 @@ def approve(
             raise StateError(
                 Reason.NOT_FOUND, "there is no open request with this ID", expected=waiting, actual=ascii(request[:64])
             )
-        if not as_json:
-            typer.echo(printable(show_approval(found)))
+        asks = not yes and sys.stdin.isatty()
+        if asks or not as_json:
+            typer.echo(printable(show_approval(found)), err=as_json)
         if not yes:
             if not sys.stdin.isatty():
                 raise RefusedError(

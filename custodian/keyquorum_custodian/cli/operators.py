@@ -270,8 +270,10 @@ def accept(
 
 
 def _confirm(lines: Any, question: str, yes: bool, as_json: bool) -> None:
-    for line in lines if not as_json else ():
-        typer.echo(printable(line))
+    asks = not yes and sys.stdin.isatty()
+    if asks or not as_json:
+        for line in lines:
+            typer.echo(printable(line), err=as_json)
     if yes:
         return
     if not sys.stdin.isatty():

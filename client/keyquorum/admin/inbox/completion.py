@@ -15,6 +15,7 @@ from keyquorum.admin.inbox.decisions import Inbox
 from keyquorum.admin.inbox.holdings import holds_of, status_now
 from keyquorum.admin.inbox.items import OperatorView
 from keyquorum.admin.operators.ceremonies import Ceremonies, CeremonyRecord, approval_step
+from keyquorum.admin.operators.lineage import is_too_late
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum.cluster.connection import Connection
@@ -28,6 +29,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.changes.agreement import HELD_BACK
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import ROSTER, Document
+from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 
 __all__ = ["Completion", "KeyStep", "key_steps", "planned_steps"]
@@ -94,13 +96,21 @@ class Completion:
     """Each method looks once, does what this operator can do, and returns what is still awaited: nothing at the end.
 
     All progress is kept by the cluster, so another operator can continue. ``unconfirmed`` are the documents that the
-    plan has left alone, although the custodians did not confirm them.
+    plan has left alone, although the custodians did not confirm them. ``absent`` are the slots that it has taken for
+    empty, also without their confirmation.
     """
 
-    def __init__(self, inbox: Inbox, documents: Sequence[Document], unconfirmed: Sequence[Document] = ()) -> None:
+    def __init__(
+        self,
+        inbox: Inbox,
+        documents: Sequence[Document],
+        unconfirmed: Sequence[Document] = (),
+        absent: Sequence[str] = (),
+    ) -> None:
         self._inbox = inbox
         self._documents = documents
         self._unconfirmed = unconfirmed
+        self._absent = absent
         self._ordered: dict[KeyStep, tuple[str, float]] = {}
         self._failed: dict[str, KeyquorumError] = {}
         self.has_ordered = False
@@ -136,7 +146,16 @@ class Completion:
 
     def _require_unreplaced(self, view: OperatorView) -> None:
         """The coordinator could invent an outage and show an old board, so that the file seems to need no change."""
+        for slot in self._absent:
+            if hidden := view.base(slot):
+                raise RefusedError(
+                    Reason.ROLLBACK,
+                    f"the plan has not seen {hidden.title}",
+                    next_step="Run `keyquorum cluster apply` again.",
+                )
         for each in self._unconfirmed:
+            if _is_delayed(each, view):
+                continue
             base = view.base(each.slot)
             if base is None or base.digest != each.digest:
                 raise RefusedError(
@@ -165,7 +184,9 @@ class Completion:
     def _not_in_use(self, view: OperatorView) -> str:
         newest = view.register.chain[-1]
         documents = {each.digest: each for each in (newest, *self._documents, *self._unconfirmed)}
-        outcomes = self._inbox.outcomes(documents)
+        outcomes = self._inbox.outcomes(documents, absent=self._absent)
+        doubted = [slot for slot in self._absent if slot in outcomes and not Needs.DECISION.is_met_by(outcomes[slot])]
+        outcomes = {digest: each for digest, each in outcomes.items() if digest in documents}
         undecided = [documents[digest] for digest, each in outcomes.items() if not Needs.DECISION.is_met_by(each)]
         # The coordinator could withhold signatures, so that no one is asked about a document.
         undecided += [each for each in self._unconfirmed if each.digest not in outcomes]
@@ -185,6 +206,8 @@ class Completion:
             waits = [f"not serving with this roster yet: {', '.join(late)}"]
         elif undecided:
             waits = [f"the custodians' decision on {', '.join(each.title for each in undecided)}"]
+        elif doubted:
+            waits = [f"the custodians' statement that the ledger has no {', '.join(doubted)}"]
         else:
             return ""
         reviewing = {name for each in outcomes.values() for name, why in each.missing.items() if why == HELD_BACK}
@@ -258,6 +281,15 @@ class Completion:
                 next_step="See the coordinator's log, and run `keyquorum cluster apply --wait` again.",
             )
         return "waits for the custodians to confirm its ceremony"
+
+
+def _is_delayed(change: Document, view: OperatorView) -> bool:
+    """Whether an honest coordinator is still going to enter this change, such as after a long outage."""
+    if not isinstance(change.content, Bulletin) or is_too_late(change.content):
+        return False
+    if not view.awaits_ledger(change) or view.is_stale(change):
+        return False
+    return any(each.digest == change.digest for each in view.register.in_force(int(time.time())))
 
 
 def _late(status: ClusterStatus, roster: Roster) -> list[str]:

@@ -112,7 +112,7 @@ def apply(
         outcomes = {} if wait else outcomes_of(inbox, items)
         for item in () if as_json else items:
             show_state(item, outcomes)
-        completion, awaited = Completion(inbox, documents, planned.unconfirmed), ""
+        completion, awaited = Completion(inbox, documents, planned.unconfirmed, planned.absent), ""
         if wait:
             wait_for(completion.documents)
             output.note("All documents are signed, and every custodian serves.")
@@ -140,6 +140,7 @@ class _Plan:
     unchanged: Confirmation | None
     """The weakest outcome of the documents that stay as they are."""
     unconfirmed: list[Document]
+    absent: list[str]
 
     def facts(self) -> dict[str, object]:
         facts = {"consequences": [each.as_dict() for each in self.consequences], "then": list(map(str, self.steps))}
@@ -185,19 +186,25 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
     if not as_json:
         _note_signed(view, documents)
     unsigned = any(inbox.request.person[1] not in each.signers for each in documents)
-    return _Plan(planned, unsigned, found, steps, unchanged, _unconfirmed(view, documents, unchanged))
+    return _Plan(planned, unsigned, found, steps, unchanged, *_unconfirmed(view, documents, unchanged))
 
 
-def _unconfirmed(view: OperatorView, planned: Iterable[Document], unchanged: Confirmation | None) -> list[Document]:
-    """The documents of a file's kinds that the plan leaves alone. Empty if custodians have stated their decision."""
+def _unconfirmed(
+    view: OperatorView, planned: Iterable[Document], unchanged: Confirmation | None
+) -> tuple[list[Document], list[str]]:
+    """The documents of a file's kinds that the plan leaves alone, and the slots that it takes for empty.
+
+    Both lists are empty if custodians have stated their decision."""
     from keyquorum.admin.inbox.custodians import SLOTS
     from keyquorum.cluster.report import Needs
 
     if unchanged is None or Needs.DECISION.is_met_by(unchanged):
-        return []
+        return [], []
     slots = {"roster", *SLOTS} - {each.slot for each in planned}
     kept = filter(None, map(view.base, sorted(slots)))
-    return [each for each in kept if each.kind in ("roster", *_IN_FILE)]
+    # A file without machines matches a board that hides the first inventory. No other absence can be described.
+    absent = [slot for slot in slots & {"inventory"} if view.base(slot) is None]
+    return [each for each in kept if each.kind in ("roster", *_IN_FILE)], absent
 
 
 def _unchanged(

@@ -87,12 +87,16 @@ def renew(
         "stage": "signatures",
     }
     if change.is_done:
-        _compare_again(change, new_since(pinned, change.after.id), yes or as_json, say)
+        since = new_since(pinned, change.after.id)
+        found["keys_since"] = {"version": since.version, "issued_at": since.issued_at}
+        _compare_again(change, since, yes or as_json, say)
     else:
         require_new(data, pinned)
         found["first"] = first = _look_ahead(pinned, change.after.id, ask)
         _tell("First", first, say)
-        _compare(change, yes, say)
+        # A question needs its fingerprint, also when standard output has only JSON.
+        asks = not yes and sys.stdin.isatty()
+        _compare(change, yes, output.note if as_json and asks else say)
         file = roster or path.parent / f"roster-{pinned.roster.version + 1}.json"
         signed = _sign(path, pinned, data, file, operator_key or (), ask)
         found["roster"] = {"version": signed.roster.version, "sha256": signed.roster.digest, "file": str(file)}

@@ -1,0 +1,135 @@
+"""A question shows what it asks about, and `cluster apply --wait` ends exactly when the file is in force."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+import keyquorum_custodian.cli
+from keyquorum.admin.operators.rosters import follow_profile
+from keyquorum.admin.transfers import TransferMethods
+from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.encoding.names import read_aloud
+from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.operators.roster import Operator, sign_roster
+from tests.adversarial.coordinator import test_replaced_keys as replaced
+from tests.adversarial.ledger.test_hidden_changes import agree
+from tests.adversarial.one_liar.test_unseen_effects import MACHINE, SAME, removal, unchanged_file
+from tests.adversarial.operators.test_successors_of_void_documents import stated
+from tests.adversarial.operators.test_unseen_and_void_documents import post
+from tests.adversarial.owners import test_unwanted_transfers as unwanted
+from tests.support.board import PASSPHRASE, command
+from tests.support.scenes.changes import enter, signed_statements
+from tests.support.scenes.transfers import PERIOD
+
+founded, scene, theft, owners = replaced.founded, replaced.scene, replaced.theft, unwanted.scene
+TERMINAL = Mock(stdin=Mock(isatty=lambda: True))
+
+
+def apply_after_an_outage(scene, monkeypatch, in_ledger):
+    """Custodians answer only after the plan. The command stops after its first look."""
+    newest = {each.digest for each in (*in_ledger.values(), *scene.board.register.chain)}
+
+    def outcomes(profile, digests, *_, absent=(), **__):
+        holds = {each: each in newest for each in digests} | {each: each not in in_ledger for each in absent}
+        return {each: Confirmation(Outcome.IN_FORCE if holds[each] else Outcome.UNKNOWN, {}) for each in holds}
+
+    def once(missing):
+        if text := missing():
+            raise SystemExit(f"Waiting: {text}")
+
+    answers = iter([None])
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: next(answers, in_ledger))
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions._ASK_AGAIN_SECONDS", 0)
+    monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[]))
+    monkeypatch.setattr("keyquorum_runtime.joining.dialogue.wait_for", once)
+    return scene.client("olga", "cluster", "apply", scene.root / "cluster.yaml", "--wait")
+
+
+@pytest.mark.parametrize("has_inventory", [False, True])
+def test_apply_notices_a_first_inventory_that_an_outage_has_hidden(scene, monkeypatch, has_inventory):
+    (first,) = scene.plan(**unchanged_file(scene), workers={"unwanted": MACHINE})
+    assert not scene.plan(**unchanged_file(scene), workers={})
+    old = list(scene.board.truth.values())
+    for name in ("per", "quinn") if has_inventory else ():
+        scene.inbox(name).propose(first)
+    in_ledger = stated(scene, monkeypatch)
+    assert ("inventory" in in_ledger) == has_inventory
+    scene.board.lie = lambda _: old
+    said = apply_after_an_outage(scene, monkeypatch, in_ledger)
+    assert ("All documents are signed" in said, "ROLLBACK" in said) == (not has_inventory, has_inventory), said
+
+
+def test_apply_waits_for_a_list_that_an_outage_has_delayed(scene, monkeypatch):
+    in_ledger = stated(scene, monkeypatch)
+    post(scene, removal(scene), "olga", "per")
+    scene.plan(**unchanged_file(scene) | {"owners": scene.words("alice")})
+    assert "Waiting: the custodians' decision on members" in apply_after_an_outage(scene, monkeypatch, in_ledger)
+
+
+@pytest.mark.parametrize("scene", ["older"], indirect=True)
+@pytest.mark.parametrize("release", ["0.1", "0.3"])
+def test_apply_ends_in_an_upgraded_cluster(scene, monkeypatch, release):
+    """The file no longer describes the inventory from before the upgrade."""
+    agree(scene, oldest_release="0.1", workers={"old": MACHINE}, **SAME)
+    agree(scene, oldest_release=release, **SAME)
+    in_ledger = stated(scene, monkeypatch) if release == "0.3" else {}
+    assert "All documents are signed" in apply_after_an_outage(scene, monkeypatch, in_ledger)
+
+
+def rekey_with_json(scene, monkeypatch):
+    monkeypatch.setattr("keyquorum.cli.operators.renew._look_ahead", lambda *_: [])
+    monkeypatch.setattr("keyquorum.cli.operators.renew._go_on", lambda *_, **__: None)
+    monkeypatch.setattr("keyquorum.cli.operators.renew.sys", TERMINAL)
+    (card := scene.root / "card.json").write_bytes(scene.request("new").parts["card"])
+    return scene.client("olga", "rekey", card, "--json")
+
+
+def test_rekey_with_json_shows_the_fingerprint_that_it_asks_about(scene, theft, monkeypatch):
+    shown, _ = rekey_with_json(scene, monkeypatch).split("Is the fingerprint the same?")
+    assert read_aloud(scene.request("new").custodian.identity.fingerprint) in shown
+
+
+def test_rekey_with_json_says_since_when_the_roster_has_the_keys(scene, theft, monkeypatch):
+    """The card could be from an earlier change, before the folder was copied."""
+    follow_profile(theft.profile, [theft.second.envelope])
+    assert f'"issued_at": {theft.now}' in rekey_with_json(scene, monkeypatch)
+
+
+def test_a_recovery_with_json_shows_the_operators_that_it_asks_about(scene, monkeypatch):
+    now, eve = scene.board.register.roster, Identity.generate()
+    made = replace(now, version=2, previous=now.digest, first_roster=now.cluster_id)
+    made = replace(made, operators=(Operator("eve", eve.public),), operator_threshold=1)
+    (file := scene.root / "new.json").write_bytes(sign_roster(made, [eve]))
+    (secret := scene.root / "passphrase").touch(0o600)
+    secret.write_text(PASSPHRASE)
+    monkeypatch.setattr("keyquorum_custodian.cli.operators.sys", TERMINAL)
+    options = "--dir", scene.root / "ch-1", "--offline", "--passphrase-file", secret, "--json"
+    said = command(keyquorum_custodian.cli.app, "operators", "announce", file, *options)
+    shown, _ = said.split("Announce these operators?")
+    assert eve.public.fingerprint in shown
+
+
+async def test_an_heir_is_warned_of_an_invented_identity(owners, caplog):
+    committee, invented = owners.committee, Identity.generate()
+    value = Transfer("hospital", invented.public, "bob", owners.bob.identity.public.fingerprint)
+    now = int(committee.clock())
+    enter(committee, sign_bulletin(value.change(committee.roster, now, "", now + 600), [invented]))
+    session = unwanted.session_of(owners, owners.bob, owners.header)
+    changes = session.changes("owner")
+
+    async def about_owner(name):
+        question = Question("0" * 32, (), (), "", owner=name)
+        signed = signed_statements(committee, question, None)
+        return SimpleNamespace(statements=Statements(committee.roster, question, signed, {}))
+
+    changes.about_owner, session.changes = about_owner, lambda _: changes
+    found = await TransferMethods(session).transfer_accept("hospital", old_identity=invented.public.fingerprint)
+    owners.passes(2 * PERIOD)
+    assert (found.accepted, owners.offers()) == (True, [])
+    assert "no quorum confirms" in caplog.text
