@@ -153,13 +153,17 @@ class Session:
         Raises :class:`RefusedError` (``EXPIRED``) if the roster has ended."""
         now = self.clock()
         if abs(now - self._looked) >= _LOOK_SECONDS or now >= self.profile.roster.expires_at:
-            self._looked = now
-            with suppress(KeyquorumError):  # the request itself reports what is wrong
-                if (changes := self.changes("owner")) is not None:
-                    # For a question about keys, the coordinator does not wait for a custodian that hangs.
-                    await changes.about_keys((), (), (key_id,))
+            await self.look_for_roster(key_id)
         # The coordinator could hide all later rosters, and answer with the stolen keys of this one.
         require_in_date(self.profile.roster, max(int(now), self.profile.roster.issued_at))
+
+    async def look_for_roster(self, key_id: str) -> None:
+        """Follow the custodians' roster, if a quorum answers."""
+        self._looked = self.clock()
+        with suppress(KeyquorumError):  # a request that needs them reports what is wrong
+            if (changes := self.changes("owner")) is not None:
+                # For a question about keys, the coordinator does not wait for a custodian that hangs.
+                await changes.about_keys((), (), (key_id,))
 
     async def require_roster(self, key_id: str) -> None:
         """As :meth:`keep_up`, for a caller that asks about the epoch anyway. It costs nothing until the roster ends."""

@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
-from contextlib import aclosing, closing, suppress
+from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -61,6 +61,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.job.candidates import candidates_of
 from keyquorum_core.job.job_name import check_name, seal_name
 from keyquorum_core.job.manifest import SMALL_BYTES, Resources
+from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, part, shown, to_verify
@@ -246,9 +247,7 @@ class JobMethods:
         await self.wait(job, timeout=timeout, progress=progress)
         outcome = await self._outcome(connection, job)
         # With an old roster, the file would lack the proof that the owner needs after a change of the custodians.
-        if (changes := self._session.changes("owner")) is not None:
-            with suppress(KeyquorumError):  # a result can be fetched while the custodians are away
-                await changes.ask()
+        await self._session.look_for_roster(peek_request(hint(outcome).job.manifest).binding().key_id)
         await packed.fetch_packed(connection, self._session.profile, job, outcome, Path(out), progress or silent)
 
     async def _hand_in(

@@ -9,6 +9,7 @@ import pytest
 from keyquorum.cli import run
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.profile import load_profile
+from keyquorum.cluster.session import Session
 from keyquorum.jobs import methods
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -75,12 +76,12 @@ async def test_a_running_client_and_its_file_follow_a_quorum(changed):
 
 async def test_a_courier_follows_the_roster_before_it_fetches_a_packed_result(changed, monkeypatch):
     committee, profile, rosters = changed
-    connection, used = Coordinator(committee, rosters), []
-    session = SimpleNamespace(
-        profile=profile, connection=lambda _: connection, changes=lambda _: Changes(connection, profile)
-    )
+    courier, used = AsyncMock(_session=Session(profile)), []
+    courier._session.connection = lambda _: Coordinator(committee, rosters)
+    manifest = SimpleNamespace(binding=lambda: SimpleNamespace(key_id="key-1"))
+    monkeypatch.setattr(methods, "peek_request", lambda _: manifest)
     monkeypatch.setattr(methods.packed, "fetch_packed", AsyncMock(side_effect=lambda *_: used.append(profile.roster)))
-    await methods.JobMethods.fetch_packed(AsyncMock(_session=session), "a" * 26, "result.kqr")
+    await methods.JobMethods.fetch_packed(courier, "a" * 26, "result.kqr")
     assert used == [committee.roster]
 
 

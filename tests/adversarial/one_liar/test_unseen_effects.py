@@ -6,13 +6,15 @@ from unittest.mock import Mock
 
 import pytest
 
+from keyquorum.admin.operators.bulletins import Trusted, renew
 from keyquorum.jobs.approvals.requests import open_request
 from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.changes.approvals import ApprovalRequest
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, StateError
 from keyquorum_core.job import manifest
 from keyquorum_core.joining.documents import Document
-from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import policy_kind
 from keyquorum_runtime.joining.differences import differences
 from tests.adversarial.ledger import test_hidden_changes as hidden
@@ -127,3 +129,10 @@ def test_a_file_without_machines_does_not_ignore_a_withheld_first_inventory(scen
 def test_empty_classifications_are_refused(scene, empty):
     with pytest.raises(MalformedError):
         scene.plan(**unchanged_file(scene) | empty)
+
+
+def test_new_operators_renew_no_transfer_among_the_bulletins():
+    former = Identity.generate()
+    planted = sign_bulletin(Bulletin("demo", "transfer", 1, 1, 2, {}), [former])
+    with pytest.raises(MalformedError, match="a transfer cannot be renewed"):
+        renew(planted, Trusted({"olga": former.public}, 1, "demo", 3), expires_at=4, signers=[Identity.generate()])

@@ -116,9 +116,13 @@ def renew(
     The signers may be other operators than before. The operators in ``by`` must have signed the current version, which
     may have expired. If that has no cluster id, the next one gets ``cluster_id``.
 
-    Raises the errors of :func:`verify_bulletin`.
+    Raises the errors of :func:`verify_bulletin`, and ``BULLETIN`` for a transfer.
     """
     known = verify_bulletin(envelope, peek_bulletin(envelope).kind, by.operators, by.threshold, cluster=by.cluster)
+    # The coordinator could put a transfer among the files that new operators sign again without reading them.
+    if known.kind == TRANSFER:
+        step = "If it is still wanted, run `keyquorum identity transfer` again."
+        raise MalformedError(Reason.BULLETIN, "a transfer cannot be renewed", next_step=step)
     made = replace(known, version=known.version + 1, issued_at=by.now, expires_at=expires_at, last_moment=0)
     made = Lineage(known.cluster_id or cluster_id, known).place(made)
     return made, sign_bulletin(made, signers)
