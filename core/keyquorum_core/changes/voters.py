@@ -38,18 +38,33 @@ class Voters:
         witnesses = {each.name: each.keys for each in other.independent}
         return found | {each.name for each in self.roster.independent if witnesses.get(each.name) == each.keys}
 
-    def could_deceive(self, absent: Collection[str], later: Roster) -> bool:
-        """Whether an attacker without a quorum of the ``later`` roster could keep a fork going for these custodians,
-        which have missed that roster."""
+    def replaced_in(self, later: Roster) -> set[str]:
+        """The custodians whose keys that roster has removed or replaced."""
         keys = {each.id: each.witness_key for each in later.custodians}
-        # Keys that were removed or replaced may be stolen.
-        stolen = {each.id for each in self.roster.custodians if keys.get(each.id) != each.witness_key}
+        return {each.id for each in self.roster.custodians if keys.get(each.id) != each.witness_key}
+
+    def could_deceive(
+        self, absent: set[str], later: Roster, *, stolen: set[str], cosigned: set[str], reader: str
+    ) -> bool:
+        """Whether an attacker without a quorum of the ``later`` roster could keep a fork going for these custodians,
+        which have missed that roster.
+
+        The attacker also has the ``stolen`` custodians' keys of this roster. ``cosigned`` are the remaining voters that
+        have cosigned the later one, and ``reader`` is the custodian that asks.
+        """
+        # A thief could have cosigned for an absent custodian, while the witnesses followed that custodian's fork.
+        if absent & stolen and self.trust.decides(self.trust.independent.keys() - cosigned):
+            return True
+        is_voter = reader in self.custodians - stolen
         for corrupt in later.quorum_of().maximal_unqualified_sets:
             # The rule is stricter. The absent ones may still count the voters of an even smaller committee.
             if self.trust.quorum.is_qualified(corrupt):
                 return True
             held = {*stolen, *corrupt}
-            if self.trust.quorum.is_qualified(held) and self.trust.decides({*held, *absent}):
+            # Without a quorum of these voters, the fork needs the reader's own cosignature.
+            if is_voter and not self.trust.quorum.is_qualified(held):
+                continue
+            if self.trust.decides({*held, *absent}):
                 return True
         return False
 

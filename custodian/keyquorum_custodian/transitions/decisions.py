@@ -257,8 +257,14 @@ class Decisions:
                 absent.add(custodian.id)
         needed = set[str]()
         for voters, absent in counting.values():
+            # Keys that were removed or replaced may be stolen.
+            stolen = voters.replaced_in(later.roster)
+            # This custodian does not wait for keys that its roster lacks. The coordinator could withhold that roster.
+            if self._roster.version > later.roster.version:
+                stolen |= voters.replaced_in(self._roster)
+            heard = cosigned & self._remaining(voters)
             # A custodian that misses the leaf goes on counting the old voters.
-            if voters.could_deceive(absent, later.roster):  # check
+            if voters.could_deceive(absent, later.roster, stolen=stolen, cosigned=heard, reader=self._me):  # check
                 needed |= absent
         return needed
 
