@@ -48,7 +48,7 @@ OTHER_CHECKS = {
     "not served_before": "a newcomer with an old roster would skip the check above: test_roster_decisions.py",
     "_present.trust.decides": "a roster that only its predecessor's voters have cosigned would count as decided",
     "trust.decides(remaining)": "keeps what witnesses decided with a custodian that has stopped since",
-    "could_deceive": "the search has no attacker that later gets a quorum of an earlier roster",
+    "could_deceive": "an attacker that later gets a quorum of an earlier roster: test_moving_attacker.py",
     "peek_roster(leaf.content).log_key": "a newcomer would not need every custodian for a continuation",
 }
 """The checks without which this search finds no attack, each with what it guards against."""

@@ -279,6 +279,9 @@ class Decisions:
 
     def _counted_by(self, custodian: RosterCustodian, leaf: InForce, earlier: Sequence[Voters]) -> Iterator[Voters]:
         """The voters before this leaf that a custodian may still count, back to the last roster that it has decided."""
+        own = [each for each in earlier if custodian.id in each.custodians]
+        # Its word also fits a fork with other releases. It can have decided that one without a reader that had no vote.
+        yield from (each for each in own if self._me not in self._remaining(each))
         size = MAX_INTEGER
         while (found := self._changes.at(ROSTER.tag, size)) is not None:
             voters = self._voters(found.digest)
@@ -290,7 +293,7 @@ class Decisions:
                 return
             size = found.index
         # The log lacks the roster from before an upgrade.
-        yield from (each for each in earlier if custodian.id in each.custodians)
+        yield from own
 
     def _meets_custodians(self, before: Voters, cosigned: set[str], staying: set[str]) -> bool:
         """Whether an honest custodian of that roster has cosigned."""

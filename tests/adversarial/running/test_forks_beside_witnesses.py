@@ -4,15 +4,27 @@ import pytest
 
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.operators.roster import RELEASE
 from tests.adversarial.ledger.test_roster_decisions import later, withdrawal
 from tests.adversarial.running import test_missed_rosters as missed
 from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, others, outcome, restart_with
-from tests.support.custodian import new_roster
+from tests.support.custodian import build_committee, new_roster
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.restoring import enrol
-from tests.support.scenes.transitions import add_witness, enter_offers, knowing_decided, next_roster, serving, vouch
+from tests.support.scenes.transitions import (
+    Clock,
+    add_witness,
+    approve,
+    asked,
+    enter_offers,
+    knowing_decided,
+    next_roster,
+    serving,
+    vouch,
+)
 
 three, five = missed.three, missed.five
+NEWCOMERS = ("se-1", "se-2", "se-3")
 
 
 def witnessed(committee):
@@ -134,3 +146,59 @@ def test_a_grown_committee_has_one_history_when_the_attacker_moves(three):
         vouch(three, new, ["w1"])
         vouch(three, behind, ["ch-1"], fork)
     assert not (knowing_decided(three, change) & serving(three, new) and serving(three, behind))
+
+
+@pytest.fixture
+def young(tmp_path):
+    """A committee of three whose ledger has had a witness from its start."""
+    committee = build_committee(tmp_path, clock=Clock(), with_log=False)
+    committee.open_all()
+    log_key = committee.ledger.signer.keys
+    next_roster(committee, witnesses=(add_witness(committee),), log_key=log_key, oldest_release=RELEASE)
+    vouch(committee, keys=["w1"])
+    yield committee
+    committee.close()
+
+
+def confirm_upgrade(committee):
+    """The newcomers' admins confirm what is true: no custodian runs with the roster from before the ledger."""
+    for name in NEWCOMERS:
+        if asked(committee.nodes[name], "lost-custodian"):
+            approve(committee.nodes[name], "lost-custodian")
+
+
+@pytest.fixture
+def confirmed(young):
+    """The old custodians decide "3 of 4" without the witness, and no-1 confirms it. Two more custodians follow.
+
+    Gives a fork that has the same changes, but lacks a decided release.
+    """
+    fork, witnesses = young.ledger.fork(young.ledger.size), young.roster.independent
+    young.ledger.append(b"a release")
+    size = young.ledger.size
+    next_roster(young, witnesses=witnesses, add=(NEWCOMERS[0], "SE"), rule={"at_least": 3})
+    vouch(young, [*CORRUPT, DECEIVED])
+    assert DECEIVED in knowing_decided(young, young.roster_envelope)
+    enter_offers(young, DECEIVED)
+    for name in NEWCOMERS[1:]:
+        next_roster(young, witnesses=witnesses, add=(name, "SE"), rule={"at_least": 3})
+    for index in range(size, young.ledger.size):
+        fork.enter(young.ledger.contents[index])
+    return fork
+
+
+def test_a_confirmation_from_another_branch_leads_no_newcomer_into_a_fork(young, confirmed):
+    for _ in range(3):  # only now is anyone corrupt
+        later(young, confirmed)
+        vouch(young, NEWCOMERS, [*CORRUPT, "w1"], confirmed)
+        confirm_upgrade(young)
+    assert not serving(young, NEWCOMERS)
+
+
+@pytest.mark.usefixtures("confirmed")
+def test_the_newcomers_serve_when_all_old_custodians_cosign(young):
+    later(young)
+    vouch(young, keys=["w1"])
+    confirm_upgrade(young)
+    vouch(young, keys=["w1"])
+    assert serving(young) == set(young.ids)

@@ -60,6 +60,8 @@ class Shown(NamedTuple):
     accepted: bool = True
     """False if the log lacks something that the custodian knows of the one before, and its admin has not approved."""
     unread: int = 0
+    signed: frozenset[tuple[int, str]] = frozenset()
+    """Further confirmations, each as a roster's number and a key's fingerprint. Only these count for rule 8."""
 
 
 class Result(NamedTuple):
@@ -77,11 +79,17 @@ def checks() -> list[str]:
 
 
 class Rules:
-    """A private copy of the product's modules, in which the condition ``without`` is never true."""
+    """A private copy of the product's modules, in which the condition ``without`` is never true.
 
-    def __init__(self, without: str = "", *, waits_for_absent: bool = False) -> None:
-        code, words = _load(decisions, without), _load(confirmations, without)
-        code["Voters"], code["is_confirmed"] = _load(voters, without)["Voters"], words["is_confirmed"]
+    ``edit`` is a piece of their source, and the text that replaces it.
+    """
+
+    def __init__(self, without: str = "", *, waits_for_absent: bool = False, edit: tuple[str, str] = ("", "")) -> None:
+        modules = decisions, confirmations, voters
+        if edit[0]:
+            assert sum(inspect.getsource(each).count(edit[0]) for each in modules) == 1, f"not unique: {edit[0]}"
+        code, words, counting = (_load(each, without, edit) for each in modules)
+        code["Voters"], code["is_confirmed"] = counting["Voters"], words["is_confirmed"]
         code["peek_roster"] = words["peek_roster"] = lambda content: content
         code["LedgerStore"] = lambda disk: disk
         code["Requests"] = lambda disk, admin, kind: admin
@@ -89,7 +97,7 @@ class Rules:
         code["served_before"] = lambda disk, roster, me: disk.served_before
         code["has_signed_handover"] = lambda disk, topic: True  # the search forges none
         self._decisions = code["Decisions"]
-        # Words can end the wait of rule 8, so a search for attacks must not rely on it.
+        # Words can end the wait of rule 8, so a search without ``Shown.signed`` must not rely on it.
         if not waits_for_absent:
             self._decisions._must_read = lambda *_: set()
         self._confirmations = words["Confirmations"]
@@ -125,7 +133,8 @@ class Rules:
         log.decided_size = decided = rules.decided(read, read + shown.unread)
         if shown.accepted and not shown.unread:
             rules.require()
-        log.said, identity = (), SimpleNamespace(public=installed.entry(me).identity)
+        log.said, log.signed = (), frozenset()
+        identity = SimpleNamespace(public=installed.entry(me).identity)
         log.roster = installed.roster  # the coordinator can keep the word for a log that names this custodian
         offers = self._confirmations(installed.roster, log, identity, lambda: NOW).offers()
         return Result(decided, vouchers.decided_at == NOW, offers[0] if offers else None, "; ".join(rules.warnings()))
@@ -153,7 +162,7 @@ class _Log:
     def __init__(self, installed: Link, shown: Shown, decided: int) -> None:
         self._shown, self._leaves = shown, _leaves(shown.newest)
         self._known = max(installed, shown.newest, key=leaf_of)
-        self.decided_size, self.said = decided, shown.words
+        self.decided_size, self.said, self.signed = decided, shown.words, shown.signed
         self.roster = shown.newest.roster if self._leaves else None
 
     def at(self, _tag: str, size: int) -> InForce | None:
@@ -177,11 +186,13 @@ class _Log:
     def word(self, roster: InForce, custodian) -> _Word:
         return _Word(self.before(roster.index + 1)[0], custodian.fingerprint)
 
-    def newest(self, _word: _Word) -> None:
-        """An absent custodian's word could only spare the others a wait."""
+    def newest(self, word: _Word) -> bool:
+        return word in self.signed
 
     def has(self, topic) -> bool:
         if isinstance(topic, _Word):
+            if topic in self.signed:
+                return True
             assert self.said is not None, "the search assumes that only a custodian without a decided roster asks"
             return bool(self.said and self.said[topic.roster] & _fingerprints(self._known)[topic.custodian])
         return self._shown.handovers and topic in _handovers(self._known)
@@ -270,8 +281,8 @@ def _fingerprints(newest: Link) -> dict[str, int]:
     return {link.entry(each).identity.fingerprint: each.bit for link in newest.chain for each in link.custodians}
 
 
-def _source(module) -> tuple[ast.Module, list[str]]:
-    text = inspect.getsource(module)
+def _source(module, edit: tuple[str, str] = ("", "")) -> tuple[ast.Module, list[str]]:
+    text = inspect.getsource(module).replace(*edit)
     return ast.parse(text), text.splitlines()
 
 
@@ -281,8 +292,8 @@ def _checks(tree: ast.Module, lines: Sequence[str]) -> list[ast.If]:
     return sorted(marked, key=lambda node: node.lineno)
 
 
-def _load(module, without: str) -> dict[str, object]:
-    tree, lines = _source(module)
+def _load(module, without: str, edit: tuple[str, str]) -> dict[str, object]:
+    tree, lines = _source(module, edit)
     for node in _checks(tree, lines):
         if ast.unparse(node.test) == without:
             node.test = ast.copy_location(ast.Constant(value=False), node.test)

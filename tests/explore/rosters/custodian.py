@@ -7,7 +7,7 @@ confirms, each custodian can be searched alone.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from tests.explore.rosters.adapter import Memory, Result, Rules, Shown, leaf_of
@@ -62,6 +62,13 @@ class Step(NamedTuple):
 
 def steps(rules: Rules, last: Link, me: Voter, fork: Fork, support: Support, log: int) -> Iterator[Step]:
     """Every order in which ``me`` installs rosters, up to those of ``log``, and reads more of their logs."""
+    return walk(rules, last, me, log, lambda memory, newest: _views(last, memory, newest, fork, support))
+
+
+def walk(
+    rules: Rules, last: Link, me: Voter, log: int, views: Callable[[Memory, Link], Iterable[Shown]]
+) -> Iterator[Step]:
+    """Like :func:`steps`. ``views`` gives what the coordinator can show of a log that ends after a certain roster."""
     own = [link for link in last.chain if me in link.custodians and link.log <= log]
     if not own:
         return
@@ -76,7 +83,7 @@ def steps(rules: Rules, last: Link, me: Voter, fork: Fork, support: Support, log
         found = [(installing(memory, link, last), before) for link in own if link.number > installed.number]
         # A limit of the design: a custodian with an older roster cannot read the new one that it cosigns.
         for newest in last.chain[max(0, memory.decided // 2 - 1) :] if installed.by_ledger else [installed]:
-            for shown in _views(last, memory, newest, fork, support):
+            for shown in views(memory, newest):
                 step = Step(before, memory, shown, rules.run(me, memory, shown))
                 yield step
                 # Only the last decided roster matters for what follows.
