@@ -20,7 +20,7 @@ CLAUSES = {
     "the whole rule": (GROWN, "needed |= absent", "pass"),
     "the old voters can decide": (REPLACED, "if self.trust.decides({*held, *absent}):", "if False:"),
     "absent custodians cosign the fork": (REPLACED, "{*held, *absent}", "held"),
-    "replaced keys are stolen": (REPLACED, "{*stolen, *corrupt}", "set(corrupt)"),
+    "replaced keys are stolen": (FIVE.then("remove a"), "{*stolen, *corrupt}", "set(corrupt)"),
     "the witnesses follow the fork": (RENEWED, "if absent & stolen and", "if False and"),
     "only the newest keys cosign": (RENEWED, "each.witness_key not in heard", "each.id not in cosigned"),
     "only the newest keys confirm": (

@@ -52,6 +52,9 @@ class Voters:
         The attacker also has the ``stolen`` custodians' keys of this roster. ``cosigned`` are the remaining voters that
         have cosigned the later one, and ``reader`` is the custodian that asks.
         """
+        # Witnesses cosign both logs, so they alone keep the old one going.
+        if self.trust.independent and self.roster.log_key != later.log_key:
+            return True
         # A thief could have cosigned for an absent custodian, while the witnesses followed that custodian's fork.
         if absent & stolen and self.trust.decides(self.trust.independent.keys() - cosigned):
             return True
@@ -61,9 +64,9 @@ class Voters:
             if self.trust.quorum.is_qualified(corrupt):
                 return True
             held = {*stolen, *corrupt}
-            # Without a quorum of these voters, the fork needs the reader's own cosignature.
+            # The reader cosigns no fork. But custodians that return after an approved removal may not need it.
             if is_voter and not self.trust.quorum.is_qualified(held):
-                continue
+                held.discard(reader)
             if self.trust.decides({*held, *absent}):
                 return True
         return False
