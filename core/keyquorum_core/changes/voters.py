@@ -52,8 +52,8 @@ class Voters:
         The attacker also has the ``stolen`` custodians' keys of this roster. ``cosigned`` are the remaining voters that
         have cosigned the later one, and ``reader`` is the custodian that asks.
         """
-        # Witnesses cosign both logs, so they alone keep the old one going.
-        if self.trust.independent and self.roster.log_key != later.log_key:
+        # Witnesses cosign both logs, so they alone keep the old one going. A lost roster could have added some.
+        if self.roster.log_key != later.log_key:
             return True
         # A thief could have cosigned for an absent custodian, while the witnesses followed that custodian's fork.
         if absent & stolen and self.trust.decides(self.trust.independent.keys() - cosigned):

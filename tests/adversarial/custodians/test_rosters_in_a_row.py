@@ -177,7 +177,9 @@ def test_a_further_roster_lets_nobody_decide_the_old_log_after_its_continuation(
     with_witness(three)
     moved, change = after(three.roster, log_key=LogSigner.generate("demo/next").keys), withdrawal(three)
     envelopes = [sign_roster(each, [three.operator.identity]) for each in (moved, after(moved))]
-    for content in (envelopes[0], change, envelopes[1]):
+    three.ledger.enter(envelopes[0])
+    vouch(three, ["no-1"], ["ch-1", "is-1"])  # a continuation waits for every custodian
+    for content in (change, envelopes[1]):
         three.ledger.enter(content)
     vouch(three, ["no-1"], keys)
     assert knowing_decided(three, envelopes[0]) == {"no-1"}
