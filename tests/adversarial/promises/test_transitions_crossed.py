@@ -84,6 +84,7 @@ def test_custodians_that_were_cut_off_from_the_operators_roster_do_not_sign_for_
     next_roster(five, witnesses=(add_witness(five),))
     vouch(five, keys=["w1"])
     informed, corrupt, cut_off = five.ids[:1], five.ids[1:3], five.ids[3:]
+    enter_offers(five, *cut_off)  # without their confirmations, the next roster would wait for them
     rival = lost_operators.next_roster(five, save_keys(five.folder, "per", "operator"))
     for name in cut_off:
         five.nodes[name].operator_recovery.announce(rival)
