@@ -7,8 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.cli.operators.bulletin import show_bulletin
+from keyquorum.cli.operators.transfer import accept
 from keyquorum.console.rendering import render
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.errors import RefusedError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle, policy_kind
@@ -72,6 +74,25 @@ def test_a_file_and_the_console_show_such_letters(scene, capsys):
     decided = [SimpleNamespace(document=made, bundle=PolicyBundle.read(made.body))]
     page = render("policy", users=[], classifications=[], decided=decided, error=None, profile={"operator": 1}, now=0)
     assert ["medic\\u0430l" in each for each in (capsys.readouterr().out, page.body.decode())] == [True, True]
+
+
+def test_a_policy_file_is_shown_line_by_line(scene, capsys):
+    last = scene.board.register.last(CUSTODIANS_POLICY).content
+    files = {"a.cedar": '// never:\rpermit (principal, action, resource);\npolicy file "b":'}
+    capsys.readouterr()
+    show_bulletin(replace(last, body={**last.body, "policies": files}), None, as_json=False, body=True)
+    assert capsys.readouterr().out.splitlines()[-4:] == [
+        'policy file "a.cedar":',
+        "   1  // never:\\r",
+        "   1  permit (principal, action, resource);",
+        '   2  policy file "b":',
+    ]
+
+
+def test_an_heir_is_warned_of_a_false_identity_before_the_question(capsys):
+    with pytest.raises(RefusedError, match="no terminal"):
+        accept("alice", old_identity="a" * 64)
+    assert "your own records" in capsys.readouterr().err
 
 
 def test_a_rule_is_never_shown_as_a_comment(scene):

@@ -300,8 +300,25 @@ def show_bulletin(made: Bulletin, signed: list[str] | None, as_json: bool, *, bo
         output.line(f"This is {found.words()}.")
         output.table("", ("", ""), (("retires", found.identity.fingerprint), ("heir", found.heir_fingerprint or "-")))
     elif body:
-        import json
+        _show_body(made)
 
-        # JSON escapes the letters that are invisible, or look like others.
-        for each in json.dumps(made.body, indent=2, sort_keys=True).split("\n"):
-            output.detail(each)
+
+def _show_body(made: Bulletin) -> None:
+    """Prints the body as JSON, and then a policy's files with numbered lines."""
+    import json
+
+    from keyquorum_runtime.joining.differences import visible_rows
+
+    rest, files = dict(made.body), made.body.get("policies")
+    if isinstance(files, dict) and files and all(isinstance(each, str) for each in files.values()):
+        del rest["policies"]
+    else:
+        files = {}
+    # JSON escapes the letters that are invisible, or look like others.
+    for each in json.dumps(rest, indent=2, sort_keys=True).split("\n"):
+        output.detail(each)
+    for name, text in sorted(files.items()):
+        output.detail(f"policy file {json.dumps(name)}:")
+        for number, line in enumerate(text.removesuffix("\n").split("\n"), 1):
+            for row in visible_rows(line):
+                output.detail(f"{number:4}  {row}")

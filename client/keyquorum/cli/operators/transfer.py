@@ -113,6 +113,8 @@ def accept(
     yours, with those that it has inherited. `keyquorum cluster status` names those that were not passed on.
     """
     if not yes:
+        if old_identity is not None:
+            output.note(f"Compare the identity of {name} with your own records: the coordinator can name a false one.")
         _confirm(f"Take over everything of {name}, and answer for its grants and services?")
     with output.client_of(profile, passphrase_file) as client:
         found = client.transfer_accept(name, old_identity=old_identity)
