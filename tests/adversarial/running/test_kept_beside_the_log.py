@@ -118,3 +118,25 @@ def test_a_kept_transfer_passes_on_no_data_and_no_keys(scene):
     refused(Reason.LEDGER_UNWITNESSED, control.steps_between, giver.fingerprint, heir.fingerprint)
     refused(Reason.LEDGER_UNWITNESSED, control.require_owner, "hospital", giver, scene.node.withdrawn.current())
     assert scene.asks(scene.heir, scene.header) is Reason.LEDGER_UNWITNESSED
+
+
+def test_a_removed_heir_has_left_although_a_kept_transfer_names_a_further_one(scene):
+    dora = scene.member("aa")
+    scene.transfer(heir=dora)
+    before = list(scene.committee.ledger.contents)
+    scene.miss_decisions()
+    scene.transfer(dora, name="dora")
+    scene.continues(*before)
+    scene.lists()
+    assert scene.node.control.acting_for("hospital") == "bob"
+    leaf = scene.committee.ledger.size
+    assert scene.node.data_notices._members.had_left("hospital", dora.identity.public, leaf, is_confirmed=False)
+
+
+def test_a_custodian_whose_list_was_lost_offers_a_new_one(tmp_path):
+    with open_committee(tmp_path, 3) as (three, _):
+        let_ledger_decide(three)
+        lose(three, list_of(three, CUT_OFF))
+        enter_offers(three, *three.ids)
+        vouch(three)
+        assert shown(three, certificate_of(three, "key-1", 1)[1]) == "active"
