@@ -28,7 +28,7 @@ PARTS = {
     "_admin": ("admin/methods.py", "AdminMethods"),
 }
 """For each attribute of :class:`keyquorum.aio.AsyncClient`, the file and the name of its class."""
-NEEDS = {"_teams": ("_grants",), "_approvals": ("_jobs", "_grants")}
+NEEDS = {"_teams": ("_grants",), "_approvals": ("_jobs",)}
 """The other parts that a part gets, after the session."""
 INTERNAL = {"add_grant", "fingerprint_of", "for_grants", "result_now", "waiting"}
 """Methods that only other parts of the client call."""

@@ -92,7 +92,7 @@ class AsyncMethods:
     def _approvals(self) -> ApprovalMethods:
         from keyquorum.jobs.approvals.methods import ApprovalMethods
 
-        return ApprovalMethods(self._session, self._jobs, self._grants)
+        return ApprovalMethods(self._session, self._jobs)
 
     @cached_property
     def _services(self) -> ServiceMethods:

@@ -89,9 +89,8 @@ def test_the_console_warns_of_a_refusal_in_a_fork(own, caplog):
     opened = open_request(request.signed(asker, committee.roster, now), committee.roster.cluster_id)
     session = liar.session(me)
     session.profile.principal = lambda _: SimpleNamespace(actor="", name="hospital")
-    methods = ApprovalMethods(
-        session, None, SimpleNamespace(fingerprint_of=AsyncMock(return_value=me.identity.public.fingerprint))
-    )
+    methods = ApprovalMethods(session, None)
+    methods._fingerprints = AsyncMock(return_value={"hospital": me.identity.public.fingerprint})
     methods._requests = AsyncMock(return_value=[opened])
     assert run(methods.approve(opened.digest)).state == "approved"
     vouch(committee, keys=["w1"])

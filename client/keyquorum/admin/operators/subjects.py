@@ -150,12 +150,14 @@ def _unconfirmed(target: str, subject: str) -> tuple[str, ...]:
 
 
 async def _warn_if_retired(session: Session, fingerprint: str) -> None:
-    with suppress(KeyquorumError):  # a revocation must not wait for a warning
+    try:
         if (changes := session.changes("operator")) and (steps := await steps_from(changes, fingerprint)):
             _LOG.warning(
                 "warning: this identity is retired. Its grants and services go on, because %s (%s) acts for it",
                 *(steps[-1].heir, steps[-1].heir_fingerprint[:16]),
             )
+    except KeyquorumError:  # a revocation must not wait, but the coordinator could fail only this question
+        _LOG.warning("warning: no quorum states whether this identity is retired. If so, its grants and services go on")
 
 
 def _stated(statements: Statements | None, asked: str) -> tuple[str, ...] | None:

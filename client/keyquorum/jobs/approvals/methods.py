@@ -15,7 +15,6 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, no_such_request, open_request
-from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.methods import JobMethods
 from keyquorum_core.changes.approvals import (
     APPROVED,
@@ -46,8 +45,8 @@ _AT_ONCE: Final = MAX_ASKED // MAX_APPROVERS
 class ApprovalMethods:
     """Asks for approvals, and gives them."""
 
-    def __init__(self, session: Session, jobs: JobMethods, grants: GrantMethods) -> None:
-        self._session, self._jobs, self._grants = session, jobs, grants
+    def __init__(self, session: Session, jobs: JobMethods) -> None:
+        self._session, self._jobs = session, jobs
 
     async def approval_ask(
         self,
@@ -248,11 +247,11 @@ class ApprovalMethods:
         """The identities of those who are owners, as a quorum states them."""
         found = {}
         for name in sorted(names):
-            try:
-                found[name] = await self._grants.fingerprint_of(name)
-            except RefusedError as error:
-                if error.reason is not Reason.UNKNOWN_OWNER:
-                    raise
+            check(PRINCIPAL, name, "owner name")
+            # The coordinator could send UNKNOWN_OWNER itself, and so hide this person's decision.
+            statements = (await self._changes().about_owner(name)).statements
+            with contextlib.suppress(RefusedError):  # a quorum states that no one has this name
+                found[name] = statements.fingerprint_of(name)
         return found
 
     async def _decisions(self, requests: Sequence[Opened], people: Mapping[str, str]) -> dict[str, dict[str, str]]:

@@ -323,6 +323,10 @@ class ReviewMethods:
             raise RefusedError(Reason.DIGEST, "the coordinator sent another request", actual=request.id)
         if (request.cluster, request.owner_identity) != (self._session.profile.cluster, me.identity.public):
             raise RefusedError(Reason.UNKNOWN_OWNER, "the request is for another owner or cluster")
+        # An heir has several names. The coordinator could have it grant the data set of another one.
+        if request.owner != me.name:
+            message = "the coordinator sent a request to another owner"
+            raise RefusedError(Reason.UNKNOWN_OWNER, message, expected=me.name, actual=request.owner)
         return request
 
     async def _require_sender(self, request: GrantRequest) -> None:
@@ -350,7 +354,9 @@ class ReviewMethods:
     def _approval_note(self, job_id: str) -> Path:
         """The approval of a result is not in the ledger, so only this file knows that it was sent."""
         profile = self._session.profile
-        return profile.state_dir / "approved" / f"{job_id}-{profile.principal('owner').name}"
+        owner = profile.principal("owner")
+        # The coordinator could show the result again under another name of an heir.
+        return profile.state_dir / "approved" / f"{job_id}-{owner.actor or owner.name}"
 
     def _note_approval(self, job_id: str) -> None:
         note = self._approval_note(job_id)
