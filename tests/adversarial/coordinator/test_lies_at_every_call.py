@@ -11,6 +11,7 @@ import inspect
 import os
 import re
 import traceback
+from collections import Counter
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import cache
@@ -22,12 +23,13 @@ import keyquorum
 from keyquorum.cluster.report import Report
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
 from keyquorum_protos.v1.coordinator_pb2 import GetKeyRequest
 from tests.support.cluster import Running, eventually, sign_again
 from tests.support.lies.accomplice import ACCOMPLICE
+from tests.support.lies.handlers import INVENTED, PLAIN, excuses_on_its_way
 from tests.support.lies.liar import ENTER, Lie
 from tests.support.lies.scenes import SCENES
 from tests.support.lies.scenes.common import Changing, Harmless, Resolving
@@ -55,6 +57,7 @@ OF_OPERATORS = (
     *("revoke worker", "revoke list", "key rotate", "sign", "sign --all", "cluster plan", "cluster apply"),
     *("collateral deliver", "key repair", "drill run", "rekey", "cluster apply --again", "cluster apply --wait"),
 )
+_MOST_CALLS = 12  # of one RPC; commands that wait repeat their questions
 _numbers = count()
 
 
@@ -84,13 +87,24 @@ class Trial:
 
     def faults(self, lies=Lie):
         """Each false success and each unexpected error, in words."""
-        self._prepare()
-        with self._stage.liar.recording() as rehearsal, self._me.connected():
-            found = self._way(self._me)
-        eventually(lambda: self._agrees(found), "an honest coordinator lets it succeed")
+        rehearsal = self._rehearse()
         for rpc, lie in product(dict.fromkeys(each.rpc for each in rehearsal), lies):
             if fault := self._attempt(rpc, lie, rehearsal):
                 yield f"{rpc} {lie}: {fault}"
+
+    def faults_of_errors(self):
+        """Refuses each single call, with each error that the client's code names on the way from that call."""
+        self._rehearse()
+        for rpc, calls in self._calls.items():
+            for index in range(min(calls, _MOST_CALLS)):
+                excuses = [PLAIN]
+                for kind, reason in excuses:  # the list grows
+                    self._renew()
+                    with excuses_on_its_way() as named:
+                        fault = self._judge(self._stage.liar.refusing(rpc, index, kind(reason, INVENTED)))
+                    excuses += [each for each in dict.fromkeys(named) if each not in excuses]
+                    if fault:
+                        yield f"call {index} of {rpc} gets {kind.__name__} {reason}: {fault}"
 
     def faults_of_parts(self):
         """Loses each of the command's changes in turn, also while a custodian is absent. Yields each false claim."""
@@ -147,6 +161,20 @@ class Trial:
         if isinstance(scene, Harmless):
             self._truth = self._stage.settled_state()
 
+    def _rehearse(self):
+        self._prepare()
+        with self._stage.liar.recording() as rehearsal, self._me.connected():
+            found = self._way(self._me)
+        self._calls = Counter(self._stage.liar.calls)
+        eventually(lambda: self._agrees(found), "an honest coordinator lets it succeed")
+        return rehearsal
+
+    def _renew(self):
+        """Prepare again if the last attempt has used up the scene."""
+        scene = self._scene
+        if self._agrees(None) if isinstance(scene, Changing) else isinstance(scene, Harmless) and scene.once:
+            self._prepare()
+
     def _agrees(self, found):
         if isinstance(self._scene, Resolving):
             return found == self._truth
@@ -156,20 +184,23 @@ class Trial:
             return self._scene.done(self._me)
 
     def _attempt(self, rpc, lie, rehearsal):
-        scene = self._scene
         if lie is Lie.OTHER_CLUSTER and self._twin is None:
             return ""
-        if self._agrees(None) if isinstance(scene, Changing) else isinstance(scene, Harmless) and scene.once:
-            self._prepare()
-        liar, tape = self._stage.liar, self._tape(lie, rehearsal)
-        if isinstance(scene, Harmless):  # a stranger's preparation may have changed something
-            self._truth = self._stage.settled_state()
+        self._renew()
+        tape = self._tape(lie, rehearsal)
         if lie in (Lie.REPLAY, Lie.OTHER_OWNER, Lie.OTHER_CLUSTER) and not any(each.rpc == rpc for each in tape):
             return ""
         # The way must be able to end although each of its calls got a lie.
-        most, found = max(4, 2 * sum(each.rpc == rpc for each in rehearsal)), None
+        most = max(4, 2 * sum(each.rpc == rpc for each in rehearsal))
+        return self._judge(self._stage.liar.lying(rpc, lie, tape, most))
+
+    def _judge(self, lying):
+        """Takes the way within ``lying``. Returns its fault in words, or nothing."""
+        scene, liar, found = self._scene, self._stage.liar, None
+        if isinstance(scene, Harmless):  # a stranger's preparation may have changed something
+            self._truth = self._stage.settled_state()
         try:
-            with liar.lying(rpc, lie, tape, most), self._me.connected():
+            with lying, self._me.connected():
                 found = self._way(self._me)
         except _REFUSALS as error:
             if not str(error) or _UNCLEAR.search(str(error)) or getattr(error, "reason", None) is Reason.INTERNAL:
@@ -218,6 +249,16 @@ def test_a_reported_success_is_true_whatever_the_coordinator_says(name, stages, 
     twin = stages(scene.setting, twin=True) if SOAK else None
     trial = Trial(scene, scene.ways[name], stages(scene.setting), twin, tmp_path)
     faults = list(trial.faults())
+    assert not faults, "\n".join(faults)
+    assert trial.told
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("name", SCENES if SOAK else ["approvals"])
+def test_a_reported_success_is_true_whichever_call_gets_an_invented_error(name, stages, tmp_path):
+    scene = SCENES[name]
+    trial = Trial(scene, scene.ways[name], stages(scene.setting), None, tmp_path)
+    faults = list(trial.faults_of_errors())
     assert not faults, "\n".join(faults)
     assert trial.told
 
@@ -315,6 +356,19 @@ def test_a_client_that_believes_the_coordinator_is_found_out(stage, tmp_path):
     faults = "\n".join(Trial(SCENES["key"], _stated_epoch, stage, None, tmp_path).faults())
     assert f"Keys/Get {Lie.REPLAY}: returned 1" in faults
     assert f"Keys/Get {Lie.DROP}: returned 0" in faults
+
+
+def test_a_client_that_believes_one_kind_of_error_is_found_out(stage, tmp_path):
+    def way(me):
+        try:
+            return me.client.key(me.name).epoch
+        except RefusedError as error:
+            if error.reason is not Reason.UNKNOWN_OWNER:
+                raise
+            return 0
+
+    faults = "\n".join(Trial(SCENES["key"], way, stage, None, tmp_path).faults_of_errors())
+    assert "gets RefusedError UNKNOWN_OWNER: returned 0" in faults
 
 
 def _stated_epoch(me):

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
+from itertools import count
 
 import grpc
 from google.protobuf.descriptor import FieldDescriptor, MethodDescriptor
@@ -70,7 +71,7 @@ def all_rpcs() -> dict[str, MethodDescriptor]:
 
 class Liar(grpc.GenericRpcHandler):
     """Listens on loopback at :attr:`address`, and at :attr:`board_address` if there is a board. It is honest except
-    within :meth:`lying`, :meth:`losing`, :meth:`editing` and :meth:`without_shares_of`."""
+    within :meth:`lying`, :meth:`refusing`, :meth:`losing`, :meth:`editing` and :meth:`without_shares_of`."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout, self._rpcs = layout, all_rpcs()
@@ -79,6 +80,7 @@ class Liar(grpc.GenericRpcHandler):
         self._tape: list[Exchange] = []
         self._plan: tuple[str, Lie, Sequence[Exchange]] | None = None
         self._lost: tuple[int, Lie] | None = None
+        self._refused: tuple[int, Iterator[int], KeyquorumError] | None = None
         self._edits: dict[str, Callable[[Message], object]] = {}
         self._absent = self._silent = ""
         self._most, self._end = 0, 0.0
@@ -131,6 +133,16 @@ class Liar(grpc.GenericRpcHandler):
             yield
         finally:
             self._plan = None
+
+    @contextmanager
+    def refusing(self, rpc: str, index: int, error: KeyquorumError) -> Iterator[None]:
+        """Drop only the call of ``rpc`` with this index, and answer it with ``error``."""
+        self._refused = index, count(), error
+        try:
+            with self.lying(rpc, Lie.ERROR, ()):
+                yield
+        finally:
+            self._refused = None
 
     @contextmanager
     def losing(self, part: int, lie: Lie, absent: str = "") -> Iterator[None]:
@@ -194,6 +206,13 @@ class Liar(grpc.GenericRpcHandler):
         same = [each for each in recorded if each.request == first]
         if self.told >= self._most or time.monotonic() > self._end:
             _fail(context, RefusedError(Reason.ROLE, "the liar has had enough"))
+        if self._refused is not None:
+            index, calls, error = self._refused
+            if rpc == target and next(calls) == index:
+                self.told += 1
+                _fail(context, error)
+            yield from self._pass_on(rpc, sent, context)
+            return
         if self.accomplice is not None and rpc in (ENTER, _STATE):
             self.told += rpc == target
             if rpc == target == ENTER:

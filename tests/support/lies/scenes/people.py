@@ -44,8 +44,8 @@ def _has_asked(me: Person) -> bool:
     return bool(content) and ApprovalRequest.of(content).reason == me.name
 
 
-def _shown_as_approved(me: Person, records: Iterable[Mapping[str, object]]) -> bool:
-    return any(each["digest"] == me.facts.id and each["state"] == "approved" for each in records)
+def _shown_as_open(me: Person, records: Iterable[Mapping[str, object]]) -> bool:
+    return any(each["digest"] == me.facts.id and each["state"] != "refused" for each in records)
 
 
 APPROVALS = [
@@ -54,8 +54,8 @@ APPROVALS = [
         change=lambda me: me.client.approve(me.facts.id, refuse="no"),
         truth=lambda me: not _decision(me).refusal,
         ways={
-            "approvals": lambda me: _shown_as_approved(me, (each.as_dict() for each in me.client.approvals())),
-            "approval list": lambda me: _shown_as_approved(me, me.run("approval list")["items"]),
+            "approvals": lambda me: _shown_as_open(me, (each.as_dict() for each in me.client.approvals())),
+            "approval list": lambda me: _shown_as_open(me, me.run("approval list")["items"]),
         },
     ),
     Changing(
