@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from sqlalchemy import delete, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyProgress, Driver, parse
+from keyquorum_coordinator.ceremonies.driver import CeremonyProgress, Driver, is_refusal, parse
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.storage.data_tables import NoticeRow
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
@@ -42,6 +42,15 @@ class Destroying(Driver):
     """Drives one destruction."""
 
     async def run(self) -> None:
+        try:
+            await self._destroy()
+        except KeyquorumError as error:
+            # A new custodian never takes an earlier roster's plan, and this ceremony would keep a new one out.
+            if "custodian" in error.details and is_refusal(error):
+                self.require_same_roster()
+            raise
+
+    async def _destroy(self) -> None:
         plan, everyone = self.plan, sorted(self.links)
         propose = pb.ProposeRequest(plan=self.envelope)
         proposed = await self.ask_all(
@@ -83,11 +92,16 @@ class Destroying(Driver):
     @staticmethod
     def _erasure(consents: Mapping[str, bytes]) -> bytes:
         """The change with all custodians' signatures."""
-        if len({peek_bulletin(each).digest for each in consents.values()}) != 1:
+        groups: dict[str, list[str]] = {}
+        for name, consent in sorted(consents.items()):
+            groups.setdefault(peek_bulletin(consent).digest, []).append(name)
+        # One liar can cause this every time. The operators must learn whom to remove.
+        if len(groups) != 1:
             raise StateError(
                 Reason.STATE,
                 "the custodians had read different data notices, policies or revocations when they consented",
-                next_step="Start a new ceremony",
+                actual=" against ".join(", ".join(names) for names in groups.values()),
+                next_step="Start a new ceremony. A custodian that differs each time is behind the ledger, or lies",
             )
         return merge([consents[name] for name in sorted(consents)], ERASURE)
 

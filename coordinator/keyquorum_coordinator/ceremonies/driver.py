@@ -116,7 +116,7 @@ class OvertakenError(StateError):
 
 
 class _VoidError(StateError):
-    """The ceremony's outcome is void in the ledger. It can never take effect, so even a binding step is cancelled."""
+    """The ceremony's outcome is void in the ledger, or its receipts never come. Even a binding step is cancelled."""
 
 
 class Driver(ABC):
@@ -191,6 +191,15 @@ class Driver(ABC):
                 Reason.STATE,
                 f"the ceremony came too late: {why_void}",
                 next_step="Start a new ceremony if it is needed",
+            )
+
+    def require_same_roster(self) -> None:
+        """Raise ``ROSTER`` if the plan is for an earlier roster. This cancels even a binding step."""
+        if self.plan.roster_digest != self.roster.digest:
+            raise _VoidError(
+                Reason.ROSTER,
+                "the roster has changed before the ceremony's end; what the ledger has decided stays in force",
+                next_step="Order it again",
             )
 
     async def require_not_spared(self, erasure: bytes) -> None:

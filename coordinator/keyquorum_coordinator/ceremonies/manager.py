@@ -29,9 +29,10 @@ from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyR
 from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_coordinator.storage.rosters import keep_roster, later_digests
-from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedPlan, check_plan, open_plan
+from keyquorum_core.ceremony.plan import PLAN_TYPE, SHORT_PLAN, CeremonyPlan, OrderedPlan, check_plan, open_plan
 from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
 from keyquorum_runtime.system.logs import logger
@@ -274,8 +275,8 @@ class Ceremonies:
         count = 0
         for envelope in plans:
             try:
-                plan = self._open(envelope).plan
-            except KeyquorumError as error:  # for example because its operator is not in the roster any more
+                plan = _stored_plan(envelope)
+            except KeyquorumError as error:  # for example because a later release has stored it
                 _log.error("ceremony.not_resumed", reason=str(error.reason))
                 continue
             # With its older roster, this coordinator would ask the wrong custodians, and then cancel the ceremony.
@@ -309,7 +310,7 @@ class Ceremonies:
             run.error = error
             run.task.cancel()
             await asyncio.gather(run.task, return_exceptions=True)
-        plan = CeremonyPlan.parse(self._open(row.plan).payload)
+        plan = _stored_plan(row.plan)
         driver = _DRIVERS[kind](self._database, self._fanout, plan, row.plan, lambda _: None, self._clock)
         await driver.cancel(error)
         if run is not None:
@@ -340,19 +341,16 @@ class Ceremonies:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _open(self, envelope: bytes) -> OrderedPlan:
-        roster = self._fanout.roster
-        return open_plan(envelope, roster.operator_identities(), roster.operator_threshold)
-
     def _open_plan(self, envelope: bytes) -> OrderedPlan:
-        roster, ordered = self._fanout.roster, self._open(envelope)
+        roster = self._fanout.roster
+        ordered = open_plan(envelope, roster.operator_identities(), roster.operator_threshold)
         quorum = self._fanout.quorum if ordered.plan.kind in MAKING else ordered.plan.quorum
         check_plan(ordered.plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=quorum)
         return ordered
 
     def _check_same(self, plan: CeremonyPlan, known: bytes) -> None:
         # Compare payloads, not envelopes: signatures are randomised.
-        if self._open(known).payload != plan.to_payload():
+        if _stored_plan(known).digest != plan.digest:
             raise StateError(
                 Reason.CEREMONY,
                 f"ceremony {plan.ceremony_id} began with a different plan",
@@ -430,6 +428,11 @@ class Ceremonies:
         if finished is not None:
             run.add(finished)
         return finished is not None
+
+
+def _stored_plan(envelope: bytes) -> CeremonyPlan:
+    """A plan that was verified before it was stored. Its ceremony must end even if a signer has left the roster."""
+    return CeremonyPlan.parse(peek_payload(envelope, PLAN_TYPE, "ceremony plan"))
 
 
 def _leaves_work(plan: CeremonyPlan, run: _Run) -> bool:
