@@ -28,6 +28,9 @@ HARMLESS: Final = {
 GUARDED: Final = frozenset({"key_id", "cluster", "target", "suite", "policy"})
 """The other members. Even a stronger suite is among them: it locks out clients of release 0.2 and earlier."""
 
+_SHORTEST: Final = {"lease_seconds": 60, "reattest_seconds": 30, "rotate_after_seconds": 3600}
+"""Shorter times can stop jobs, or use up the epochs. Each rotation would also outdate the order that undoes them."""
+
 
 def needs_threshold(before: CeremonyPlan, plan: CeremonyPlan) -> tuple[str, ...]:
     """The changes from the epoch of ``before`` to that of ``plan`` that are not proven harmless, by name."""
@@ -35,6 +38,10 @@ def needs_threshold(before: CeremonyPlan, plan: CeremonyPlan) -> tuple[str, ...]
     for member in fields(CeremonyPlan):
         if member.name == "policy":
             found += before.policy.weakened_by(plan.policy)
+            for name, shortest in _SHORTEST.items():
+                new, old = getattr(plan.policy, name), getattr(before.policy, name)
+                if new != old and new < shortest and name not in found:
+                    found.append(name)
         elif member.name in HARMLESS or not member.compare:
             continue
         elif getattr(before, member.name) != getattr(plan, member.name):

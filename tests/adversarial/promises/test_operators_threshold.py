@@ -92,6 +92,17 @@ def test_another_suite_takes_both(committee, before, after, kind):
         assert Make.rotate(committee, "other", suite=after).activate(), "both operators may"
 
 
+def test_very_short_times_take_both(committee):
+    shortest = KeyPolicy(lease_seconds=60, reattest_seconds=30, rotate_after_seconds=3600)
+    by_olga_alone(committee, Make.rotate(committee, "key-1", policy=shortest)).activate()
+    for name, value in {"lease_seconds": 59, "reattest_seconds": 29, "rotate_after_seconds": 3599}.items():
+        policy = dataclasses.replace(shortest, **{name: value})
+        alone = by_olga_alone(committee, Make.rotate(committee, "key-1", policy=policy))
+        assert f"changed: {name}" in refused(Reason.SIGNATURE_MISSING, alone.propose_one, "ch-1").actual
+    Make.rotate(committee, "key-1", policy=policy).activate()
+    assert by_olga_alone(committee, Make.rotate(committee, "key-1", policy=policy)).activate(), "one may keep them"
+
+
 def test_every_member_of_a_plan_is_known_to_be_harmless_or_guarded():
     members = {each.name for each in dataclasses.fields(CeremonyPlan) if each.compare}
     assert members == HARMLESS.keys() | GUARDED

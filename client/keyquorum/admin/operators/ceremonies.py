@@ -500,7 +500,7 @@ class Ceremonies:
         if plan.kind in MAKING and plan.certificate not in ("", NO_EPOCH):
             before = hint(await fetch_key(self._connection, self._profile, plan.key_id))
             changed = needs_threshold(replace(plan, suite=before.suite, policy=before.policy), plan)
-            what = f"weaken a key's policy or change its suite ({', '.join(changed)})" if changed else ""
+            what = f"make this change to the key ({', '.join(changed)})" if changed else ""
         if what:
             raise RefusedError(
                 Reason.SIGNATURE_MISSING,
