@@ -49,7 +49,7 @@ def _handlers(file: str, line: int) -> list[ast.AST]:
 
 def _excuses(handler: ast.AST, names: dict[str, object]) -> Iterator[Excuse]:
     caught = _named(getattr(handler, "type", None) or handler, names)
-    kinds = [each for each in caught if isinstance(each, type) and issubclass(each, KeyquorumError)]
+    kinds = [each for each in caught if each in (KeyquorumError, *errors._KINDS.values())]
     # A trial takes INTERNAL for the client's own fault.
     reasons = [each for each in _named(handler, names) if isinstance(each, Reason) and each is not Reason.INTERNAL]
     return product(kinds, [PLAIN[1], *reasons])
