@@ -7,7 +7,7 @@ complete revocation since the latest of their beginnings.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Final
 
@@ -25,9 +25,20 @@ from keyquorum_core.operators.bulletin import (
     peek_bulletin,
     verify_bulletin,
 )
+from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["COVERED", "KIND", "MAX_REVOKED", "OPERATORS_COVERED", "RevocationList", "judge_list", "list_of", "revoked"]
+__all__ = [
+    "COVERED",
+    "KIND",
+    "MAX_REVOKED",
+    "OPERATORS_COVERED",
+    "RevocationList",
+    "judge_list",
+    "list_of",
+    "revoked",
+    "revoked_at",
+]
 
 KIND: Final = "old-revocations"
 COVERED: Final = Topic("covered", "old-revocations")
@@ -38,9 +49,16 @@ MAX_REVOKED: Final = 50_000
 """A longer list is entered in parts."""
 
 
-def revoked(owner: str, grant_id: str) -> Topic:
-    """The mark for a revocation of release 0.2. It names the owner, not the owner's identity."""
-    return Topic("revoked", f"{owner}/{grant_id}")
+def revoked(owner: str, grant_id: str, *, listed: bool = False) -> Topic:
+    """The mark that a revocation of release 0.2 ends this grant or service. It names the owner, not its identity.
+
+    No entry has its owner's signature. So it takes a quorum's lists to end what has the member ``listed``."""
+    return Topic("revoked-at-quorum" if listed else "revoked", f"{owner}/{grant_id}")
+
+
+def revoked_at(owner: str, grant_id: str, custodian: str) -> Topic:
+    """The mark for an entry in a list of the custodian with this fingerprint."""
+    return Topic("revoked-at", f"{owner}/{grant_id}/{custodian}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +94,7 @@ def judge_list(content: bytes, state: State) -> Effect:
     verify_bulletin(content, KIND, signer, 1, cluster=roster.cluster)
     # The list leaves out what its earlier parts had. In another history, they may be missing.
     require_predecessor(change, state.newest(found.topic))
-    marks = {revoked(*each.split("/")): "" for each in found.revoked}
+    marks = dict.fromkeys(_marks_of_entries(found, roster, state), "")
     lists = {found.custodian: found}
     for each in roster.custodians:
         if each.id not in lists and (other := list_of(state, each.id, each.identity)) is not None:
@@ -89,6 +107,19 @@ def judge_list(content: bytes, state: State) -> Effect:
     if covered and (before is None or covered < int(before.means)):
         marks[COVERED] = str(covered)
     return Effect(found.topic, change.digest, str(found.since), marks)
+
+
+def _marks_of_entries(found: RevocationList, roster: Roster, state: State) -> Iterator[Topic]:
+    others, quorum = {each.id: each.identity.fingerprint for each in roster.custodians}, roster.quorum_of()
+    signer = others.pop(found.custodian)
+    for owner, own_id in (each.split("/") for each in found.revoked):
+        names = [found.custodian]
+        if state.newest(revoked(owner, own_id)) is not None:
+            names += [name for name, each in others.items() if state.newest(revoked_at(owner, own_id, each))]
+        yield from (revoked(owner, own_id), revoked_at(owner, own_id, signer))
+        # One custodian could end every grant and service.
+        if quorum.is_qualified(names):
+            yield revoked(owner, own_id, listed=True)
 
 
 def list_of(state: State, custodian: str, identity: PublicIdentity) -> RevocationList | None:

@@ -14,7 +14,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
-from keyquorum_core.legacy.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked
+from keyquorum_core.legacy.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked, revoked_at
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.database import number
@@ -61,10 +61,11 @@ class RevokedGrants:
         if roster is None or self._offered is operators_covered:
             return []
         rows = self._keystore.select("SELECT owner, grant_id FROM revoked_grants WHERE owner <> ''")
-        marks = {f"{owner}/{each}": revoked(str(owner), str(each)) for owner, each in rows}
-        undecided = {entry: mark for entry, mark in marks.items() if changes.decided(mark) is None}
+        me, entries = identity.public.fingerprint, ((str(owner), str(each)) for owner, each in rows)
+        marks = {"/".join(entry): (revoked_at(*entry, me), revoked(*entry, listed=True)) for entry in entries}
+        undecided = {entry: either for entry, either in marks.items() if not any(map(changes.decided, either))}
         # A kept list can be void in the new log.
-        new = sorted(entry for entry, mark in undecided.items() if changes.newest(mark) is None)
+        new = sorted(entry for entry, either in undecided.items() if not any(map(changes.newest, either)))
         # The coordinator could show an entry in a fork, and enter this list in a history that lacks it.
         complete = len(new) == len(undecided) <= MAX_REVOKED
         if not new and not complete:

@@ -53,7 +53,8 @@ class Rights:
     def require_grant(self, header: DataSetHeader, grant: Grant, now: int) -> None:
         about, what = header.description, f"grant {grant.id}"
         # The coordinator could keep using a grant that has expired or was revoked.
-        grant.require_in_force(now, revoked=self._is_ended(about.owner, about.owner_identity, grant.id))
+        is_ended = self._is_ended(about.owner, about.owner_identity, grant.id, listed=grant.listed)
+        grant.require_in_force(now, revoked=is_ended)
         # A grantee chooses the date of its request's grant. A log that begins before it would count the runs again.
         if grant.runs and now < grant.issued_at:
             step = "Wait until then, and compare the clocks of its signer and the custodian."
@@ -151,7 +152,7 @@ class Rights:
         """``subject`` is the digest of ``signed``."""
         name, own_id, what = signed.service.name, revocation_id(subject), f"service {signed.service.name}"
         # The coordinator could keep a service that its owner has revoked.
-        if self._is_ended(signed.owner, signed.owner_identity, own_id):
+        if self._is_ended(signed.owner, signed.owner_identity, own_id, listed=signed.service.listed):
             raise _revoked(what, signed.owner)
         named = signed.owner_identity, signed.owner, name
         topic = service_topic(*named)
@@ -183,8 +184,8 @@ class Rights:
         if self._changes.has(retired(identity.fingerprint)):
             raise _revoked(what, owner, "is in no list, so it ended with the transfer of its owner's name")
 
-    def _is_ended(self, owner: str, identity: PublicIdentity, own_id: str) -> bool:
-        marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id)
+    def _is_ended(self, owner: str, identity: PublicIdentity, own_id: str, *, listed: bool) -> bool:
+        marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id, listed=listed)
         return self._old.has(owner, own_id) or any(self._changes.has(each) for each in marks)
 
     def _require_decided(

@@ -35,7 +35,7 @@ async def require_standing(link: Link, roster: Roster, manifest: Manifest, subje
     """Raises :class:`UnavailableError` (``NO_QUORUM``) unless a quorum of ``roster`` states that the service is its
     owner's, listed and not revoked. ``subject`` is the manifest's digest."""
     identity, own_id = manifest.owner_identity, revocation_id(subject)
-    ends = ended(identity, own_id), revocation_lists.revoked(manifest.owner, own_id)
+    ends = ended(identity, own_id), revocation_lists.revoked(manifest.owner, own_id, listed=manifest.service.listed)
     named = identity, manifest.owner, manifest.service.name
     listing, withdrawal = service_topic(*named), cleared(*named) if manifest.service.listed else withdrawn(*named)
     custodians = _Custodians(link, roster, manifest)

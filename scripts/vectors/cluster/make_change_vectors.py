@@ -48,6 +48,11 @@ def listed(name: str, since: int, signer: str = "") -> bytes:
     return change(revocation_lists.KIND, write_members(found), signer or name)
 
 
+def marks_of_list(name: str) -> dict[Topic, str]:
+    entry, signer = ("alice", "33" * 16), identity(name).public.fingerprint
+    return {revocation_lists.revoked(*entry): "", revocation_lists.revoked_at(*entry, signer): ""}
+
+
 def approvals() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     bob, period = identity("bob").public, {"key_id": "hr", "classification": "payroll"}
     asked = ApprovalRequest(
@@ -115,7 +120,6 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     after = name_of(first).digest
     second = replace(FIRST, version=3, previous=FIRST.digest, first_roster=FIRST.digest, operators=people("ben"))
     a, b = (each.id for each in FIRST.custodians[:2])
-    old = {revocation_lists.revoked("alice", "33" * 16): ""}
     return [
         ("operators before the first roster", change("inventory", {}, "ann"), "ROSTER", {}),
         ("another first roster", sign_roster(replace(FIRST, committee="pilot"), [identity("ann")]), "ROSTER", {}),
@@ -134,7 +138,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         *services(),
         *approvals(),
         ("another custodian's list", listed(a, 5, b), "SIGNATURE", {}),
-        ("one custodian's list", listed(a, 5), "ok", {Topic(revocation_lists.KIND, a): "5", **old}),
+        ("one custodian's list", listed(a, 5), "ok", {Topic(revocation_lists.KIND, a): "5", **marks_of_list(a)}),
         (
             "the lists of a quorum",
             listed(b, 9),
@@ -143,7 +147,8 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
                 Topic(revocation_lists.KIND, b): "9",
                 revocation_lists.COVERED: "9",
                 revocation_lists.OPERATORS_COVERED: "",
-                **old,
+                revocation_lists.revoked("alice", "33" * 16, listed=True): "",
+                **marks_of_list(b),
             },
         ),
         ("a bulletin that poses as a roster", change("roster", {}, "ann"), "BULLETIN", {}),

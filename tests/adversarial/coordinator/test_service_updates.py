@@ -82,12 +82,13 @@ async def test_no_update_follows_what_was_revoked_as_in_release_2(owners, folder
         await fails(Reason.NOT_FOUND, client.service_update(folder))
 
 
-async def test_a_custodian_that_ends_the_newest_version_brings_back_no_earlier_end_date(owners, folder):
+async def test_a_revocation_of_the_newest_version_as_in_release_2_brings_back_no_earlier_end_date(owners, folder):
     async with connect(owners.scene) as client:
         await client.service_create(folder, key="key-1", until="9h")
         newest = revocation_id(bytes.fromhex((await client.service_create(folder, **TERMS)).manifest_sha256))
         revocation = GrantRevocation("demo", "alice", newest).sign(owners.alice.identity)
-        owners.committee.nodes["ch-1"].gate.revoked_grants.add(revocation, int(time.time()))
+        for node in owners.committee.nodes.values():
+            node.gate.revoked_grants.add(revocation, int(time.time()))
         await owners.enter()
         await fails(Reason.MALFORMED, client.service_update(folder))
 

@@ -116,7 +116,11 @@ function oldRevocations(change, state) {
   signedBy(change.envelope, signer);
   const own = { ...body, fingerprint: signer.fingerprint };
   const marks = [mark(change.kind, body.custodian, null, body.since, own)];
-  for (const entry of body.revoked) marks.push(mark("revoked", entry));
+  for (const entry of body.revoked) {
+    marks.push(mark("revoked", entry), mark("revoked-at", `${entry}/${signer.fingerprint}`));
+    const hasIt = (id) => id === body.custodian || state.get("revoked-at", `${entry}/${custodians.get(id).fingerprint}`);
+    if (quorum.qualifies(quorum.ids.filter(hasIt))) marks.push(mark("revoked-at-quorum", entry));
+  }
 
   // A list counts only while the roster names its signer's identity.
   const lists = quorum.ids

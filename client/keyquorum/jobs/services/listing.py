@@ -93,7 +93,10 @@ class ServiceListing(Listing):
                 others = await rivals(self._changes, owner, identity, own)
                 by_name += [withdrawn(each, owner, name) for each in others]
             listed = await self._services_in(replace(self._services(name), identity=identity))
-            ends = {x.id: [*by_name, revoked(owner, x.id), *(ended(each, x.id) for each in holders)] for x in listed}
+            ends = {
+                x.id: [*by_name, revoked(owner, x.id, listed=True), *(ended(each, x.id) for each in holders)]
+                for x in listed
+            }
             marked = await self._existing(list(dict.fromkeys(chain(*ends.values()))))
             found += [Version(identity, each) for each, marks in ends.items() if marked.isdisjoint(marks)]
         return tuple(found)

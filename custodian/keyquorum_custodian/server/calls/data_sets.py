@@ -7,6 +7,7 @@ from typing import Any
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.datasets.sealing_key import endorse, require_sealable
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_custodian.keys.from_token import TokenNeeded
 from keyquorum_custodian.keys.sealing_keys import end_date, sealing_keys
@@ -69,9 +70,13 @@ class DataSetCalls:
         return pb.EndorseResponse(endorsement=endorsement, public_keys=publics)
 
     async def RevokeGrant(self, request: pb.RevokeGrantRequest, context: _Context) -> pb.GrantReceipt:
-        revocation = self._node.gate.revoked_grants.add(request.revocation, int(self._node.clock()))
-        changes = self._node.changes
+        node, changes = self._node, self._node.changes
+        if changes.cluster_id:
+            signer = node.control.identity(GrantRevocation.peek(request.revocation).owner)
+            # The ledger refuses a revoked key's withdrawals. A thief could end the same rights in this way.
+            node.withdrawn.require_unlisted("owner", signer.fingerprint)
+        revocation = node.gate.revoked_grants.add(request.revocation, int(node.clock()))
         # A later custodian knows only the revocations in the ledger, so a receipt must not promise more.
-        if changes.cluster_id and not changes.decided(revoked(revocation.owner, revocation.grant_id)):
+        if changes.cluster_id and not changes.decided(revoked(revocation.owner, revocation.grant_id, listed=True)):
             raise UnavailableError(Reason.LEDGER_UNWITNESSED, "the revocation is stored, but not decided yet")
         return pb.GrantReceipt(receipt=await self._work(revocation.receipt, self._node.keystore.identity()))

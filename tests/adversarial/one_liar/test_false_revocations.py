@@ -1,0 +1,82 @@
+"""Neither one custodian nor a revoked key ends a listed grant in the way of release 0.2."""
+
+import asyncio
+
+import pytest
+
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.errors import Reason
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_core.legacy.revocation_lists import revoked
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_custodian.offload import on_the_spot
+from keyquorum_custodian.server.calls.data_sets import DataSetCalls
+from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
+from tests.adversarial.custodians import test_old_backups_and_disks as old
+from tests.adversarial.ledger.test_owners_changes import lying_list
+from tests.support.ceremonies import refused
+from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.transitions import DAY
+
+scene = old.scene
+
+
+def upgrade(scene):
+    let_ledger_decide(scene.committee)
+    scene.evidence = scene.committee.evidence(scene.worker, Identity.generate())
+
+
+def settle(committee):
+    enter(committee, *dict.fromkeys(old.offers(committee)))
+
+
+def revoke_as_before(scene, grant, at=old.ME):
+    signed = GrantRevocation("demo", "hospital", Grant.peek(grant).id).sign(scene.hospital.identity)
+    calls = DataSetCalls()
+    calls._node, calls._work = scene.committee.nodes[at], on_the_spot
+    return asyncio.run(calls.RevokeGrant(RevokeGrantRequest(revocation=signed), None)).receipt
+
+
+def test_one_custodians_list_ends_no_grant(scene):
+    committee = scene.committee
+    upgrade(scene)
+    grant = old.listed(scene)
+    enter(committee, lying_list(committee, committee.ids[2], f"hospital/{Grant.peek(grant).id}"))
+    node = committee.nodes[old.ME]
+    assert node.changes.decided(revoked("hospital", Grant.peek(grant).id))
+    assert node.gate.release(scene.request(grant=grant)).custodian == old.ME
+
+
+def test_a_receipt_waits_until_the_revocation_holds_at_a_custodian_that_never_got_it(scene):
+    committee = scene.committee
+    upgrade(scene)
+    grant, (_, second, third) = old.listed(scene), committee.ids
+    for name in (second, third):
+        refused(Reason.LEDGER_UNWITNESSED, revoke_as_before, scene, grant, name)
+        settle(committee)
+    assert revoke_as_before(scene, grant, second)
+    refused(Reason.REVOKED, committee.nodes[old.ME].gate.release, scene.request(grant=grant))
+    assert old.offers(committee) == []
+
+
+@pytest.mark.parametrize("way", ["withdrawal", "release 0.2"])
+def test_a_revoked_key_ends_no_grant(scene, way):
+    committee, fingerprint = scene.committee, scene.hospital.identity.public.fingerprint
+    upgrade(scene)
+    grant, now = old.listed(scene), committee.clock.now
+    enter(committee, first := old.revoking(committee, 1, fingerprint))
+    if way == "withdrawal":
+        enter(committee, old.withdrawal(scene, grant))
+    else:
+        refused(Reason.REVOKED, revoke_as_before, scene, grant)
+    settle(committee)
+    body = {"revoked": [], "lifted": [{"target": "owner", "subject": fingerprint, "reason": "test", "at": now}]}
+    about = {"cluster_id": committee.roster.cluster_id, "replaces": name_of(first).digest}
+    lift = Bulletin("demo", "revocations", 2, now, now + DAY, body, **about)
+    enter(committee, sign_bulletin(lift, [committee.operator.identity]))
+    scene.evidence = committee.evidence(scene.worker, Identity.generate())
+    request = scene.request(grant=grant)
+    for name, node in reversed(committee.nodes.items()):
+        assert node.gate.release(request).custodian == name
