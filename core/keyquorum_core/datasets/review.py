@@ -113,16 +113,18 @@ class Lock(JsonRecord):
         """The names in the order of the shares."""
         return (self.grantee, *(each.name for each in self.reviewers))
 
-    def shares(self, owner: PublicIdentity, key: RecipientKey) -> dict[str, bytes]:
-        """One reviewer's share for each reader. SECRET. Raises :class:`RefusedError` (``GRANT``, ``UNSEAL``)."""
-        own = next((each for each in self.reviewers if each.identity == owner), None)
+    def shares(self, owner: PublicIdentity, key: RecipientKey, name: str | None = None) -> dict[str, bytes]:
+        """One reviewer's share for each reader. SECRET. Raises :class:`RefusedError` (``GRANT``, ``UNSEAL``).
+
+        ``name`` chooses among the reviewers with this identity: an heir can be several."""
+        own = next((each for each in self.reviewers if each.identity == owner and name in (None, each.name)), None)
         if own is None:
             raise RefusedError(Reason.GRANT, f"the result of job {self.job_id} is not held for you")
         # The binding stops a grantee from copying the shares of a refused result into one that will be approved.
         joined = key.open(own.sealed, _shares_info(self.job_id, self.grantee, self.key_check, self.reviewers))
         if len(joined) != _KEY_BYTES * len(self.readers):
             raise RefusedError(Reason.UNSEAL, "the held result has the wrong number of shares")
-        return {name: joined[_KEY_BYTES * n : _KEY_BYTES * (n + 1)] for n, name in enumerate(self.readers)}
+        return {reader: joined[_KEY_BYTES * n : _KEY_BYTES * (n + 1)] for n, reader in enumerate(self.readers)}
 
     def key(self, shares: Sequence[bytes]) -> bytes:
         """The result's key, from one share of each reviewer. SECRET. Raises :class:`RefusedError` (``UNSEAL``)."""

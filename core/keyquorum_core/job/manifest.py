@@ -285,8 +285,10 @@ class Manifest:
         if not name:
             return ""
         files = [[each.name, each.digest] for each in self.subjects if each.name.startswith(SOFTWARE)]
-        # A delegate could get a colleague's software from the cache, only by naming its digests.
-        user = self.owner_identity.fingerprint if self.delegate is None else self.delegate.digest(self.owner_identity)
+        user = self.owner_identity.fingerprint
+        # By naming its digests, a delegate could get a colleague's software, or that of an heir's other team.
+        if self.delegate is not None:
+            user = f"{self.owner}/{self.delegate.digest(self.owner_identity)}"
         return subject(jcs.dumps([user, self.key_id, self.epoch, name, files])).hex()
 
 

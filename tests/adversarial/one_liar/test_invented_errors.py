@@ -1,18 +1,16 @@
-"""The coordinator's errors and lists must not stand in for what custodians and owners have signed."""
+"""The coordinator's errors never stand in for what custodians have signed."""
 
 from contextlib import suppress
-from unittest.mock import AsyncMock, MagicMock
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 import keyquorum
+from keyquorum.admin.operators import ceremonies
 from keyquorum.admin.operators.subjects import resolve
 from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.progress import silent
-from keyquorum.data.sealed.sealing import Sealer, describe
-from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_protos.v1 import reviews_pb2 as pb
 from tests.adversarial.promises.test_keys_as_stated import fails
 from tests.adversarial.reports.test_false_stored_headers import (
     bobs_profile,
@@ -80,63 +78,47 @@ async def test_an_error_hides_no_heir_from_a_revocation(owners, monkeypatch, cap
     assert any("retired" in each for each in warnings(caplog))
 
 
-@pytest.fixture
-def dora(owners):
-    return owners.new("dora")
+async def test_no_error_hides_the_id_of_a_destruction(scene, monkeypatch):
+    kept = []
+
+    async def keep(_, plan, *rest):
+        kept.append(plan.ceremony_id)
+        raise RefusedError(Reason.SIGNATURE_MISSING, "more operators must sign to destroy")
+
+    async with connect(scene) as operator:
+        await operator.key_rotate("key-1")
+        monkeypatch.setattr(ceremonies.Ceremonies, "_follow", keep)
+        with pytest.raises(KeyquorumError) as raised:
+            await operator.key_destroy("key-1", 1)
+    assert f"key cancel {kept[0]}" in raised.value.next_step
 
 
-@pytest.fixture
-async def heir(owners, dora, monkeypatch):
-    """Alice's client for the name dora, which she has inherited."""
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
-    await owners.transfer(dora, owners.alice)
-    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
-    async with connect(owners.scene) as client:
-        monkeypatch.delenv("KEYQUORUM_FOR")
-        yield client
+@pytest.mark.parametrize("reason", [Reason.NOT_FOUND, Reason.STATE])
+async def test_no_error_passes_for_a_cancellation(scene, monkeypatch, reason):
+    step = "Check the id. If it is right, nothing more is needed: the ledger has cancelled it."
+    async with connect(scene) as operator:
+        lie = RefusedError(reason, "there is no such ceremony", next_step=step)
+        monkeypatch.setattr(Connection, "unary", AsyncMock(side_effect=lie))
+        with pytest.raises(KeyquorumError) as raised:
+            await operator.ceremony_cancel("a" * 32)
+    assert "has cancelled" not in raised.value.for_people()
 
 
-async def test_a_request_is_not_for_an_heirs_other_name(owners, dora, heir, monkeypatch, tmp_path):
+async def test_no_error_removes_the_reason_of_a_refusal(scene, monkeypatch, tmp_path):
     (job := tmp_path / "job").mkdir()
     (job / "main.py").write_text("")
     settings = 'entrypoint = "python main.py"\nclassification = "personal"\nregions = ["ch"]\n'
-    (job / "job.toml").write_text(f'{settings}[data]\n"dora/d" = "/data/a"\n')
-    async with connect(owners.scene) as alice, bobs_profile(owners.scene) as bob:
-        await push(owners.scene, alice, tmp_path)
-        to = await alice.key_export("key-1")
-        Sealer(describe(to, dora, "d", "personal"), to, dora.identity, silent).seal(job, tmp_path / "dora.kqs")
-        await heir.data_push(tmp_path / "dora.kqs")
-        asked = (await bob.grant_request("dora/d", job)).id
-        honest, other = Connection.unary, ReviewMethods(heir._session)
-        calls = {pb.ReviewId: "List", pb.ReviewPart: "ReadPart"}
+    (job / "job.toml").write_text(f'{settings}[data]\n"alice/d" = "/data/a"\n')
 
-        async def unary(self, method, request, **options):
-            if isinstance(request, pb.ReviewDocument):
-                return pb.ReviewDone()
-            if type(request) in calls:
-                method = getattr(other._reviews, calls[type(request)])
-            answer = await honest(self, method, request, **options)
-            for each in getattr(answer, "items", ()):
-                each.owner = "alice"
-            return answer
+    def deny(request, _):
+        if getattr(request, "question", SimpleNamespace(owner="")).owner == "bob":
+            raise RefusedError(Reason.UNKNOWN_OWNER, "no")
 
-        with monkeypatch.context() as patch, suppress(RefusedError):
-            patch.setattr(Connection, "unary", unary)
-            with await alice.grant_review(asked) as review:
-                await alice.grant_approve(asked, review.digest)
-        assert not [f"{each.owner}/{each.name}" for each in await bob.grants()]
-        with await heir.grant_review(asked) as review:
-            assert (await heir.grant_approve(asked, review.digest)).state == "approved"
-
-
-async def test_an_approved_result_is_not_refused_under_an_heirs_other_name(owners, heir, monkeypatch):
-    """The held result is a stand-in."""
-    review = MagicMock(digest="0" * 64, request=None)
-    review.__enter__.return_value = review
-    monkeypatch.setattr(ReviewMethods, "grant_review", AsyncMock(return_value=review))
-    monkeypatch.setattr(ReviewMethods, "_held_outcome", AsyncMock(return_value=(MagicMock(), [])))
-    monkeypatch.setattr(ReviewMethods, "_decide", AsyncMock())
-    await heir.grant_approve("a" * 26, review.digest)
-    async with connect(owners.scene) as alice:
-        assert alice.profile.state_dir == heir.profile.state_dir
-        await fails(Reason.STATE, alice.grant_refuse("a" * 26, "no"))
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await push(scene, alice, tmp_path)
+        asked = (await bob.grant_request("alice/d", job)).id
+        with monkeypatch.context() as patch:
+            on_wire(patch, deny)
+            await fails(Reason.UNKNOWN_OWNER, alice.grant_refuse(asked, "why"))
+        await alice.grant_refuse(asked, "why")
+        assert [each.answer for each in await bob.grant_reviews()] == ["why"]

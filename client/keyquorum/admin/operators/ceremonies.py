@@ -55,6 +55,7 @@ __all__ = ["Ceremonies", "CeremonyRecord", "Ended", "approval_step", "ceremony_r
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
 _EARLY_SECONDS = 10.0
 _ID = re.compile("[0-9a-f]{32}")
+_NOT_CANCELLED = "No quorum has confirmed a cancellation, so the ceremony may still complete."
 _PAGE = 50
 _MAX_PAGES = 20_000
 
@@ -329,6 +330,9 @@ class Ceremonies:
 
     async def destroy(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> Ended:
         """Run a destruction, and verify the receipts of all custodians."""
+        order = order or self.sign(plan)
+        # This error comes before the order is sent. The coordinator could imitate it, and keep the order.
+        await self._check_signers(plan, order)
         try:
             ended = await self._destroy(plan, progress, order)
         except KeyquorumError as error:
@@ -337,7 +341,7 @@ class Ceremonies:
                 await self._note_erasure(plan)
                 raise decided from None
             # The id must not come from the coordinator, which could name a decoy.
-            if self._profile.roster.cluster_id and error.reason is not Reason.SIGNATURE_MISSING:
+            if self._profile.roster.cluster_id:
                 cancel = f"To be sure that it never happens, run `keyquorum key cancel {plan.ceremony_id}`."
                 error.next_step = f"{error.next_step.rstrip('.')}. {cancel}" if error.next_step else cancel
             raise
@@ -426,11 +430,13 @@ class Ceremonies:
         request = pb.CancelCeremonyRequest(ceremony_id=ceremony_id, why=why)
         try:
             record = ceremony_record(await self._connection.unary(self._connection.keys.CancelCeremony, request))
-        except StateError as error:
+        except KeyquorumError as error:
             # A coordinator can lose a ceremony for which custodians still have open consents.
             if error.reason is Reason.NOT_FOUND and self._profile.roster.cluster_id and _ID.fullmatch(ceremony_id):
                 await self._cancel_in_ledger(ceremony_id, now)
                 error.next_step = "Check the id. If it is right, nothing more is needed: the ledger has cancelled it."
+            elif self._profile.roster.cluster_id:  # the coordinator could write those words into its own error
+                error.next_step = f"{_NOT_CANCELLED} Check the id, and see `keyquorum cluster status`."
             raise
         # The coordinator could have all signatures on the outcome, and enter it later.
         if self._profile.roster.cluster_id:
@@ -447,12 +453,18 @@ class Ceremonies:
         signed = cancellation.sign(self._operators[0].identity, self._profile.roster, now)
         what = f"the coordinator has stopped ceremony {ceremony_id}, and its cancellation"
         step = "Cancel it again when the custodians are back. Until then, the coordinator could complete it."
-        with Report(Needs.DECISION, step, warns=False, reason=Reason.LEDGER_UNWITNESSED) as report:
-            if (await report.enter(changes, signed, what, restricts=True)).reached(Needs.DECISION):
-                return
-            stated = (await changes.read([cancellation.topic])).statements.newest(cancellation.topic)
-            if stated.means == COMPLETED:
-                raise StateError(Reason.STATE, f"ceremony {ceremony_id} can no longer be cancelled", actual=COMPLETED)
+        too_late = StateError(Reason.STATE, f"ceremony {ceremony_id} can no longer be cancelled", actual=COMPLETED)
+        try:
+            with Report(Needs.DECISION, step, warns=False, reason=Reason.LEDGER_UNWITNESSED) as report:
+                if (await report.enter(changes, signed, what, restricts=True)).reached(Needs.DECISION):
+                    return
+                stated = (await changes.read([cancellation.topic])).statements.newest(cancellation.topic)
+                if stated.means == COMPLETED:
+                    raise too_late
+        except KeyquorumError as error:
+            if error is not too_late:  # the coordinator's own advice could say that nothing more is needed
+                error.next_step = step
+            raise
 
     # -- shared steps -------------------------------------------------------------------------------------------------
 

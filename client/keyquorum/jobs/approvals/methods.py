@@ -12,6 +12,7 @@ from typing import Final
 
 from keyquorum.cluster.arguments import JobId, Time, job_id_of, unix_time, words, wrong
 from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, no_such_request, open_request
@@ -244,7 +245,7 @@ class ApprovalMethods:
         return sorted(found.values(), key=lambda each: (each.request.not_after, each.digest))
 
     async def _fingerprints(self, names: Iterable[str]) -> dict[str, str]:
-        """The identities of those who are owners, as a quorum states them."""
+        """The identities of those who are owners, as a quorum states them. Inherited names are left out."""
         found = {}
         for name in sorted(names):
             check(PRINCIPAL, name, "owner name")
@@ -252,7 +253,12 @@ class ApprovalMethods:
             statements = (await self._changes().about_owner(name)).statements
             with contextlib.suppress(RefusedError):  # a quorum states that no one has this name
                 found[name] = statements.fingerprint_of(name)
-        return found
+        return {name: each for name, each in found.items() if not await self._is_inherited(name, each)}
+
+    async def _is_inherited(self, name: str, fingerprint: str) -> bool:
+        """Custodians count an heir's decisions only under its own name."""
+        steps = await steps_of(self._changes(), name)
+        return any(step.heir_fingerprint == fingerprint and step.heir != name for _, step in steps)
 
     async def _decisions(self, requests: Sequence[Opened], people: Mapping[str, str]) -> dict[str, dict[str, str]]:
         """For each request, what the decision of each person means. Only a refusal counts before it is decided."""

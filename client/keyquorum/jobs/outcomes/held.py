@@ -78,6 +78,8 @@ def open_held(
 
 
 def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys, manifest: Manifest) -> list[bytes]:
+    if me.name not in lock.readers:
+        raise RefusedError(Reason.GRANT, f"the result of job {lock.job_id} is not held for {me.name}")
     # The job's owner gets decisions under the key in its manifest, and a reviewer under the key in its grant.
     own = me.recipient_for(suite_of(manifest.owner_hpke)) if me.name == lock.grantee else me.recipient
     others = {each.name: each.identity for each in lock.reviewers if each.identity != me.identity.public}
@@ -100,8 +102,8 @@ def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys
             details={"job": lock.job_id},
         )
     shares = [decision.content(own) for decision in decided.values()]
-    if len(others) < len(lock.reviewers):
-        shares.append(lock.shares(me.identity.public, me.recipient)[me.name])
+    own_names = [each.name for each in lock.reviewers if each.name not in others]
+    shares += [lock.shares(me.identity.public, me.recipient, name)[me.name] for name in own_names]
     return shares
 
 

@@ -224,7 +224,7 @@ class ReviewMethods:
             answer = (await self._grants.add_grant(header, granted, other)).id
             await self._decide(item_id, request.digest, request.sender, request.sender_hpke, True, answer.encode())
         elif review.lock is not None:
-            share = review.lock.shares(me.identity.public, me.recipient)[review.sender]
+            share = review.lock.shares(me.identity.public, me.recipient, me.name)[review.sender]
             await asyncio.to_thread(self._note_approval, item_id)
             await self._decide(item_id, review.digest, review.sender, review.manifest.owner_hpke, True, share)
         return ReviewItem(item_id, review.kind, review.sender, me.name, "approved", answer)
@@ -246,9 +246,7 @@ class ReviewMethods:
             request = await self._request_to_me(item_id)
             subject, to, hpke = request.digest, request.sender, request.sender_hpke
             await self._require_no_grant(request)
-            try:
-                await self._require_sender(request)
-            except RefusedError:  # a forged request can be refused too, but its key gets no text
+            if not await self._is_from_sender(request):  # a forged request can be refused, but its key gets no text
                 hpke = b""
         await self._decide(item_id, subject, to, hpke, False, reason.encode(errors="replace"))
 
@@ -263,7 +261,7 @@ class ReviewMethods:
         others = {each.name: each for each in lock.reviewers if each.name not in (me.name, lock.grantee)}
         if to not in others:
             raise wrong("to", f"another reviewer of this result: {', '.join(others) or 'none'}", to)
-        share = lock.shares(me.identity.public, me.recipient)[to]
+        share = lock.shares(me.identity.public, me.recipient, me.name)[to]
         await self._decide(job_id, outcome.statement.artifacts["result"].sha256, to, others[to].hpke, True, share)
 
     async def grant_uses(
@@ -335,6 +333,16 @@ class ReviewMethods:
         if signer != known:
             why = f"{request.sender} did not sign this request"
             raise RefusedError(Reason.UNKNOWN_OWNER, why, expected=known, actual=signer)
+
+    async def _is_from_sender(self, request: GrantRequest) -> bool:
+        """Raises the coordinator's errors, which could otherwise make a real request look forged."""
+        if (changes := self._session.changes("owner")) is None:
+            return False
+        statements = (await changes.about_owner(request.sender)).statements
+        try:
+            return statements.fingerprint_of(request.sender) == request.sender_identity.fingerprint
+        except RefusedError:  # a quorum states that no one has this name
+            return False
 
     async def _require_no_grant(self, request: GrantRequest) -> None:
         """The coordinator could keep the grant of an approval, report a failure, and then accept a refusal."""
@@ -456,7 +464,7 @@ class ReviewMethods:
     async def _review_result(self, job_id: str, file: BinaryIO) -> Review:
         me, (outcome, decisions) = await self._session.unlocked("owner"), await self._held_outcome(job_id)
         lock: Lock = await download_held(partial(self._copy_part, job_id), outcome, file)
-        lock.shares(me.identity.public, me.recipient)  # raises unless the caller is a reviewer
+        lock.shares(me.identity.public, me.recipient, me.name)  # raises unless the caller is a reviewer
         result = await asyncio.to_thread(open_held, file, lock, outcome, decisions, me)
         manifest, end = outcome.manifest, result.statement
         facts = [
