@@ -1,7 +1,7 @@
 """Drives *destroy*: propose, erase (docs/spec/ceremony.md).
 
-All custodians in the roster must agree before the first one is asked to erase. From then on, the ceremony can't be
-cancelled. It waits at *erase* for custodians that can't be reached: an epoch counts as destroyed when all have signed a
+All custodians in the roster must agree before the first one is asked to erase. From then on, no operator can
+cancel it. It waits at *erase* for custodians that can't be reached: an epoch counts as destroyed when all have signed a
 receipt. Each receipt is checked before it is stored. If it is wrong, that custodian is asked again.
 """
 
@@ -26,12 +26,12 @@ from keyquorum_core.ceremony.destroy import (
 )
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Step, phase
+from keyquorum_core.ceremony.states import PLAN_LIFETIME, Step, phase
 from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.crypto.signing import merge, peek_payload
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
 from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
@@ -45,10 +45,22 @@ class Destroying(Driver):
         try:
             await self._destroy()
         except KeyquorumError as error:
-            # A new custodian never takes an earlier roster's plan, and this ceremony would keep a new one out.
-            if "custodian" in error.details and is_refusal(error):
-                self.require_same_roster()
+            self._abandon_if_stuck(error)
             raise
+
+    def _abandon_if_stuck(self, error: KeyquorumError) -> None:
+        """A ceremony whose receipts can never come would keep a new one out."""
+        is_refused = "custodian" in error.details and is_refusal(error)
+        # Custodians refuse an earlier roster's plan. Consents from before an upgrade cannot be read as a change.
+        if self.plan.roster_digest != self.roster.digest and (is_refused or isinstance(error, MalformedError)):
+            self.abandon(Reason.ROSTER, "the roster has changed before the ceremony's end", error)
+        if not is_refused or error.details.get("step") != Step.ERASE:
+            return
+        if self.clock() > self.plan.created_at + PLAN_LIFETIME:
+            self.abandon(Reason.STALE, "the plan has expired before the ceremony's end", error)
+        # Without the ledger, a liar could say this to keep the erasure from a custodian that is away.
+        if error.reason is Reason.NOT_FOUND and self.roster.cluster_id:
+            self.abandon(Reason.NOT_FOUND, "a custodian has forgotten the ceremony", error)
 
     async def _destroy(self) -> None:
         plan, everyone = self.plan, sorted(self.links)

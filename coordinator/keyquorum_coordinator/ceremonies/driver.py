@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
@@ -193,14 +193,14 @@ class Driver(ABC):
                 next_step="Start a new ceremony if it is needed",
             )
 
-    def require_same_roster(self) -> None:
-        """Raise ``ROSTER`` if the plan is for an earlier roster. This cancels even a binding step."""
-        if self.plan.roster_digest != self.roster.digest:
-            raise _VoidError(
-                Reason.ROSTER,
-                "the roster has changed before the ceremony's end; what the ledger has decided stays in force",
-                next_step="Order it again",
-            )
+    def abandon(self, reason: Reason, why: str, cause: KeyquorumError) -> NoReturn:
+        """Raise an error that cancels even a binding step."""
+        raise _VoidError(
+            reason,
+            f"{why}; this undoes nothing that is erased or decided",
+            actual=cause.message,
+            next_step="Order it again",
+        ) from cause
 
     async def require_not_spared(self, erasure: bytes) -> None:
         """Raise ``STATE`` if a custodian keeps the epoch against this decided erasure. No receipt will come then, and

@@ -209,8 +209,10 @@ class Making(Driver):
         return answer
 
     def _late(self, asked: StepAnswers) -> dict[str, str]:
-        """The custodians that have not activated the epoch, each with its cause. The others must be a quorum."""
-        if asked.errors and not self.plan.quorum.is_qualified(asked.answers):
+        """The custodians that have not activated the epoch, each with its cause. The others must be a quorum,
+        unless the epoch was decided under an earlier roster: the successors of its signers can never activate it."""
+        needs_quorum = not self.roster.cluster_id or self.plan.roster_digest == self.roster.digest
+        if needs_quorum and asked.errors and not self.plan.quorum.is_qualified(asked.answers):
             raise stopped(Step.ACTIVATE, asked.errors)
         return {name: f"{error.reason}: {error.message}" for name, error in asked.errors.items()}
 
