@@ -250,7 +250,7 @@ def _check_signers(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan,
     if changed and len(signers) < needed:
         raise RefusedError(
             Reason.SIGNATURE_MISSING,
-            f"the plan may weaken key {plan.key_id}, and too few operators signed it",
+            f"the plan may harm key {plan.key_id}, and too few operators signed it",
             expected=f"{needed} operators, or only changes that are proven harmless",
             actual=f"{len(signers)} operators; changed: {', '.join(changed)}",
             next_step="Have more operators sign the plan, or keep these members as they are.",
