@@ -46,7 +46,7 @@ class RevokedGrants:
         """Verify and store a revocation. Raises ``UNKNOWN_OWNER``, ``SIGNATURE…``, ``QUOTA`` and ``STORAGE``."""
         revocation = GrantRevocation.open(envelope, self._control.identity(GrantRevocation.peek(envelope).owner))
         ((count,),) = self._keystore.select("SELECT count(*) FROM revoked_grants WHERE owner = ?", revocation.owner)
-        if number(count) >= _MAX_REVOKED:
+        if number(count) >= _MAX_REVOKED and not self.has(revocation.owner, revocation.grant_id):
             raise RefusedError(Reason.QUOTA, "the owner has revoked too many grants", expected=f"under {_MAX_REVOKED}")
         with self._keystore.transaction():
             self._keystore.change(_ADD, revocation.owner, revocation.grant_id, now)

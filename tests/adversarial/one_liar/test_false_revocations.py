@@ -1,13 +1,14 @@
 """Neither one custodian nor a revoked key ends a listed grant in the way of release 0.2."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -17,8 +18,9 @@ from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from tests.adversarial.custodians import test_old_backups_and_disks as old
 from tests.adversarial.ledger.test_owners_changes import lying_list
 from tests.support.ceremonies import refused
+from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, let_ledger_decide
-from tests.support.scenes.transitions import DAY
+from tests.support.scenes.transitions import DAY, vouch
 
 scene = old.scene
 
@@ -80,3 +82,43 @@ def test_a_revoked_key_ends_no_grant(scene, way):
     request = scene.request(grant=grant)
     for name, node in reversed(committee.nodes.items()):
         assert node.gate.release(request).custodian == name
+
+
+@pytest.mark.parametrize("state", ["cut off", "restored"])
+def test_a_key_that_was_revoked_days_ago_ends_no_grant(scene, state):
+    committee = scene.committee
+    upgrade(scene)
+    grant, others = old.listed(scene), committee.ids[1:]
+    backup = restoring.back_up(committee, old.ME)
+    readers = others if state == "cut off" else None
+    revocation = old.revoking(committee, 1, scene.hospital.identity.public.fingerprint)
+    enter(committee, revocation, names=readers, cosigners=readers)
+    committee.clock.now += 2 * DAY
+    if state == "restored":
+        restoring.wreck_and_restore(committee, old.ME, backup)
+        committee.ledger.enter(committee.roster_envelope)
+        for name in committee.ids:
+            committee.open(name, shown=False)
+    with suppress(KeyquorumError):
+        revoke_as_before(scene, grant)
+    vouch(committee)
+    enter(committee, lying_list(committee, others[1], f"hospital/{Grant.peek(grant).id}"))
+    settle(committee)
+    assert not committee.nodes[others[0]].changes.has(revoked("hospital", Grant.peek(grant).id, listed=True))
+
+
+def test_a_revocation_for_another_cluster_ends_no_grant(scene):
+    upgrade(scene)
+    grant, calls = old.listed(scene), DataSetCalls()
+    signed = GrantRevocation("pilot", "hospital", Grant.peek(grant).id).sign(scene.hospital.identity)
+    calls._node, calls._work = scene.committee.nodes[old.ME], on_the_spot
+    with suppress(KeyquorumError):
+        asyncio.run(calls.RevokeGrant(RevokeGrantRequest(revocation=signed), None))
+    assert calls._node.gate.release(scene.request(grant=grant)).custodian == old.ME
+
+
+def test_the_last_revocation_within_the_quota_can_be_repeated(scene, monkeypatch):
+    monkeypatch.setattr("keyquorum_custodian.legacy.revoked_grants._MAX_REVOKED", 1)
+    grant = scene.grant()
+    assert [bool(revoke_as_before(scene, grant)) for _ in range(2)] == [True, True]
+    refused(Reason.QUOTA, revoke_as_before, scene, scene.grant())

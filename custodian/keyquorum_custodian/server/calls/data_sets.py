@@ -72,11 +72,22 @@ class DataSetCalls:
     async def RevokeGrant(self, request: pb.RevokeGrantRequest, context: _Context) -> pb.GrantReceipt:
         node, changes = self._node, self._node.changes
         if changes.cluster_id:
-            signer = node.control.identity(GrantRevocation.peek(request.revocation).owner)
-            # The ledger refuses a revoked key's withdrawals. A thief could end the same rights in this way.
-            node.withdrawn.require_unlisted("owner", signer.fingerprint)
+            _check_as_withdrawal(node, GrantRevocation.peek(request.revocation))
         revocation = node.gate.revoked_grants.add(request.revocation, int(node.clock()))
         # A later custodian knows only the revocations in the ledger, so a receipt must not promise more.
         if changes.cluster_id and not changes.decided(revoked(revocation.owner, revocation.grant_id, listed=True)):
             raise UnavailableError(Reason.LEDGER_UNWITNESSED, "the revocation is stored, but not decided yet")
         return pb.GrantReceipt(receipt=await self._work(revocation.receipt, self._node.keystore.identity()))
+
+
+def _check_as_withdrawal(node: Node, claimed: GrantRevocation) -> None:
+    """Make the checks that the ledger makes for a withdrawal. It never sees the signature of this revocation."""
+    # The owner can have the same key in another cluster.
+    if claimed.cluster != node.config.cluster:
+        message = "the revocation is for another cluster"
+        raise RefusedError(Reason.ROSTER, message, expected=node.config.cluster, actual=claimed.cluster)
+    # The coordinator could hide the signer's revocation, removal or transfer from this custodian.
+    node.restore_state.require_proved()
+    node.reader.require_current(int(node.clock()))
+    # A thief could end the owner's rights with a revoked key.
+    node.withdrawn.require_signer(node.control.identity(claimed.owner).fingerprint)
