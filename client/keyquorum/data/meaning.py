@@ -18,6 +18,7 @@ from keyquorum_core.changes.owners import (
 )
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import UPGRADED, Topic
+from keyquorum_core.changes.transfers import heirs_name
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader, Description
@@ -47,7 +48,8 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     if changes is None:
         return
     topic, name = _topic(about), f"{about.owner}/{about.name}"
-    statements = (await changes.read([topic, UPGRADED])).statements
+    inherits = heirs_name(about.owner_identity.fingerprint)
+    statements = (await changes.read([topic, UPGRADED, inherits])).statements
     stated, me = statements.latest(topic), await session.unlocked("owner")
     if not stated.means and not is_complete:
         _LOG.warning("warning: only the coordinator says that this is an upload of %s. Do not use its digest.", name)
@@ -64,6 +66,9 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     # A kept push could be from a fork, in which it has never met the push or removal that the ledger has decided.
     if stated.means != statements.newest(topic).means:
         raise _lost_push(name)
+    if about.owner == me.name and statements.latest(inherits).digest:
+        # An heir's names share their topics. A member of one team could give the name to false data of another.
+        await _require_listed_owner(changes, about)
     if about.owner == me.name and about.owner_identity != me.owner_identity:
         # A transfer could give the name back to a data set that another identity has replaced or removed.
         await require_undisputed(changes, about, header.digest, me.owner_identity)
@@ -122,6 +127,15 @@ def _meanings(statements: Statements, topic: Topic) -> set[str]:
 
 def _topic(about: Description) -> Topic:
     return Topic(DataSetValue.KIND, about.name, about.owner_identity)
+
+
+async def _require_listed_owner(changes: Changes, about: Description) -> None:
+    """Only the owner can read the value. For a grantee, custodians compare the names."""
+    value = await data_set_in(changes, _topic(about))
+    if value is not None and (value.owner, value.digest) != (about.owner, about.digest):
+        message = f"the ledger does not have this data set as {about.owner}/{about.name}"
+        step = "Use the digest of the data set that you mean, and tell the coordinator's admin."
+        raise RefusedError(Reason.DIGEST, message, actual=about.digest, next_step=step)
 
 
 async def _require_never_listed(changes: Changes, about: Description, digest: str, me: LoadedKeys) -> None:

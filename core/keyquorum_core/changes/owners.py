@@ -104,9 +104,11 @@ def listed_by(owner: PublicIdentity, grant_id: str) -> Topic:
     return Topic("listed-by", grant_id, owner)
 
 
-def kept(owner: PublicIdentity, key_id: str, epoch: int, file_id: str) -> Topic:
-    """The mark that means ``NUMBER/CHANGE`` of the notice that counts for an owner's small ciphertexts."""
-    return Topic("kept", f"{key_id}/{epoch}/{file_id}", owner)
+def kept(identity: PublicIdentity, owner: str, key_id: str, epoch: int, file_id: str) -> Topic:
+    """The mark that means ``NUMBER/CHANGE`` of the notice that counts for an owner's small ciphertexts.
+
+    Custodians store a notice under its owner's name, and an heir has several."""
+    return Topic("kept", f"{owner}/{key_id}/{epoch}/{file_id}", identity)
 
 
 def releasing(key_id: str, epoch: int, file_id: str) -> Topic:
@@ -384,7 +386,7 @@ class Notice(OwnerValue):
         """The marks that this notice sets when it takes effect."""
         notice, marks = self.notice, {}
         for file_id in notice.slot_files:
-            mark = kept(self.identity, notice.key_id, notice.epoch, file_id)
+            mark = kept(self.identity, self.owner, notice.key_id, notice.epoch, file_id)
             before = state.newest(mark)
             number, _, word = ("0" if before is None else before.means).partition("/")
             # Notices can enter in any order. The mark must mean the one that custodians count.

@@ -572,12 +572,14 @@ class Gate:
 
     def _approvers(self, case: _Case) -> Approvers:
         signed = case.verified.manifest
+        # An inherited service names the retired identity. Its heir could approve it as a second person.
+        owner = self._control.identity(signed.owner) if _is_service(signed) else signed.owner_identity
         return Approvers(
             changes=self._reader.changes,
             identity_of=self._control.person,
             revocations=case.revocations,
             asker=Asker(signed.owner, case.verified.facts.delegate, signed.signer),
-            owner_identity=signed.owner_identity,
+            owner_identity=owner,
             payload_sha256=case.verified.subject_hex,
             now=case.now,
         )

@@ -224,7 +224,11 @@ class JobData:
 def _needs_grant(header: DataSetHeader, given: DataInput, manifest: Manifest) -> bool:
     """An heir's job uses the data of its name without a grant. Custodians judge that, by the same inputs."""
     about = header.description
-    return about.owner_identity != manifest.owner_identity and (about.owner != manifest.owner or bool(given.grant))
+    same = about.owner == manifest.owner, about.owner_identity == manifest.owner_identity
+    # An heir has one identity for several names. A member of one team could escape the limits of another's grant.
+    if given.grant:
+        return not all(same)
+    return not any(same)
 
 
 def _limits(grants: Sequence[Grant]) -> dict[str, int] | None:

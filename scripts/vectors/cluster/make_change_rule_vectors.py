@@ -113,7 +113,7 @@ def small_ciphertexts() -> list[Row]:
         said = waiting.Waited(digest, identity(custodian).public.fingerprint)
         return f"{custodian} has counted", said.sign(identity(custodian), FIRST, NOW), "ok", {said.topic: ""} | marks
 
-    epoch, kept = Topic("epoch", "demo/1"), owners.kept(ALICE, "demo", 1, SLOTS)
+    epoch, kept = Topic("epoch", "demo/1"), owners.kept(ALICE, "alice", "demo", 1, SLOTS)
     release = notice("deregister", 6)
     digest = name_of(release).digest
     waits = {

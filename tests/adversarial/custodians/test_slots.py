@@ -227,7 +227,7 @@ def test_a_thief_cannot_release_an_epoch_at_once(three):
 def test_a_date_in_the_future_cannot_make_a_released_epoch_look_kept(three, ledger_ahead):
     """A cipher registers an epoch only if the mark says that it is not kept."""
     owner = three.owner
-    mark = kept(owner.identity.public, "key-1", 1, slots_file(owner.name, "secrets"))
+    mark = kept(owner.identity.public, owner.name, "key-1", 1, slots_file(owner.name, "secrets"))
 
     def looks_kept():
         return three.nodes["ch-1"].changes.decided(mark).means.endswith(f"/{REGISTER}")

@@ -183,7 +183,8 @@ function slotMarks(state, { notice, delegate, signer }, owner, digest) {
 
 /** The marks that a notice sets when it takes effect. */
 export function keptMarks(state, { notice, owner, delegate }) {
-  return slotNames(notice).flatMap((name) => {
+  return slotNames(notice).flatMap((slots) => {
+    const name = `${notice.owner}/${slots}`;
     const [number, word] = (state.get("kept", name, owner)?.means ?? "0/").split("/");
     const isNewer = notice.number > Number(number) || (notice.number === Number(number) && notice.change > word);
     if (!isNewer && notice.change === "register") return [];

@@ -83,7 +83,7 @@ class Epochs:
         return changes_of(self._session)
 
     def _mark(self, owner: PublicIdentity, epoch: int) -> Topic:
-        return kept(owner, self._scope.key_id, epoch, self._file)
+        return kept(owner, self._scope.owner, self._scope.key_id, epoch, self._file)
 
     async def keep(self, epoch: int) -> None:
         """Make sure that no schedule erases the epoch. This must succeed before a ciphertext depends on it."""

@@ -152,7 +152,9 @@ class Grants:
             stored = session.scalar(kept.filter_by(key_id=manifest.key_id, epoch=manifest.epoch).limit(1)) or stored
         header = DataSetHeader.open(stored)
         require_usable(header, manifest)
-        if header.description.owner_identity == manifest.owner_identity:
+        # A delegate needs a grant for the data of an heir's other names.
+        is_foreign = manifest.delegate is not None and header.description.owner != manifest.owner
+        if header.description.owner_identity == manifest.owner_identity and not is_foreign:
             return pb.DataInput(header=stored)
         rows = session.scalars(select(GrantRow).filter_by(data_sha256=digest, grantee=manifest.owner))
         grants = [(Grant.peek(row.envelope), row) for row in rows]

@@ -1,0 +1,150 @@
+"""No member reaches from one of an heir's teams into another, and no heir counts as a second person."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from keyquorum.cluster.progress import silent
+from keyquorum.data.sealed.sealing import Sealer, describe
+from keyquorum.data.small.epochs import Epochs
+from keyquorum.jobs.grants.named_data import find_data
+from keyquorum_coordinator.jobs.releasing.grants import Grants
+from keyquorum_core.changes.approvals import Approval, Asker
+from keyquorum_core.changes.delegations import Delegation, Delegations
+from keyquorum_core.changes.owners import DataSetValue, ListedGrant, Notice
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.parts import DataInput
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.data_notice import REGISTER, DataNotice, slots_file
+from keyquorum_core.job.manifest import sign_manifest
+from keyquorum_core.job.options import JobOptions
+from keyquorum_custodian.trust.data_notices import dependents
+from keyquorum_gpu_worker.attempt.data import JobData
+from keyquorum_local.layout import SERVICES
+from keyquorum_protos.v1 import sealing_pb2 as pb
+from tests.adversarial.one_liar.test_names_of_an_heir import dora, heir, older, owners, scene, with_bob
+from tests.adversarial.owners.test_delegates import Team
+from tests.adversarial.promises.test_keys_as_stated import fails
+from tests.adversarial.reports.test_false_stored_headers import bobs_profile, connect
+from tests.adversarial.reports.test_forged_by_former_members import everywhere, forge
+from tests.support import policies
+from tests.support.ceremonies import refused
+from tests.support.scenes.changes import enter, owners_change
+from tests.support.scenes.gate import START
+from tests.support.scenes.transfers import Scene
+from tests.unit.gate.test_heirs_at_the_gate import AlicesService
+
+__all__ = ["dora", "heir", "older", "owners", "scene", "with_bob"]
+
+
+@pytest.fixture
+def local(tmp_path):
+    made = Scene(tmp_path)
+    yield made
+    made.committee.close()
+
+
+def granted_job(local, **limits):
+    """Bob inherits the hospital, and grants it his own data. Alice is its member. Returns her job and its input."""
+    local.transfer()
+    committee, bob, alice = local.committee, local.bob.identity, local.committee.owner.identity
+    header, end = local.sealed(local.bob), START + 9999
+    grant = Grant(header.digest, "hospital", START, end, "0" * 32, to_identity=bob.public.fingerprint, listed=True)
+    grant = replace(grant, **limits)
+    member = Delegation(
+        name="alice",
+        fingerprint=alice.public.fingerprint,
+        actions=("submit", "use-data"),
+        not_after=end,
+        nonce="0" * 32,
+    )
+    listed = (ListedGrant.of(grant),)
+    for value in (
+        Delegations(owner="hospital", identity=bob.public, delegations=(member,)),
+        DataSetValue(owner="bob", identity=bob.public, name="cohort", digest=header.digest, grants=listed),
+    ):
+        enter(committee, owners_change(committee, bob, value))
+    local.hospital = local.heir
+    keys = Team.acting(local, alice, "alice")
+    key = Team.job_key(local, keys).encoded
+    options = JobOptions(sealed_key=key, delegate=keys.delegate, data={"/d": header.digest})
+    job = committee.manifest(owner="hospital", owner_identity=bob.public, options=options)
+    given = DataInput(header.encoded, grant.sign(bob))
+    request = Team.logged(local, sign_manifest(job, alice), local.evidence, (given,), data=options.data_sets)
+    assert local.outcome(request) == "ok"
+    return job, given
+
+
+def test_a_worker_enforces_a_grant_between_an_heirs_names(local):
+    job, given = granted_job(local, outputs={"mean": 8}, review_outputs=local.bob.recipient.public)
+    supplied = pb.GetJobDataResponse(data=[{"header": given.header, "grant": given.grant}])
+    data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=supplied))))
+    asyncio.run(data.parts(SimpleNamespace(manifest=job, job_id="a" * 26)))
+    assert (data.granted, data.limits, [each.name for each in data.reviewers]) == (True, {"mean": 8}, ["bob"])
+
+
+def test_the_coordinator_sends_a_grant_between_an_heirs_names(local):
+    """The database is a stand-in."""
+    job, given = granted_job(local)
+    rows = [SimpleNamespace(envelope=given.grant, grant_id="", revoked=False)]
+    session = SimpleNamespace(scalar=lambda _: given.header, scalars=lambda _: rows)
+    grants = SimpleNamespace(_clock=local.committee.clock)
+    asked = {"session": session, "manifest": job, "digest": job.options.data_sets[0]}
+    assert Grants.input(grants, **asked).grant == given.grant
+    rows.clear()
+    refused(Reason.GRANT, lambda: Grants.input(grants, **asked))
+
+
+def test_an_heir_does_not_approve_its_inherited_service(local):
+    committee, service, carol = local.committee, AlicesService(local), local.admit("carol")
+    local.transfer(committee.owner, name="alice")
+    rule = '@id("two") forbid(principal, action == Action::"release", resource)'
+    rule += ' unless { context.approvals.by.containsAny(["bob", "carol"]) };'
+    engine = policies.engine(policies.ALLOW_ALL + SERVICES + rule)
+    local.node.gate._policy._documents.engine = lambda: engine
+    scope = Asker("alice", "", committee.owner.identity.public).for_period("key-1", "internal")
+    about = {"request": scope, "scope": scope, "reason": "audit", "not_after": START + 999}
+    for each in (local.bob, carol):
+        assert local.outcome(service.request()) is Reason.APPROVAL, f"before {each.name}"
+        approval = Approval(owner=each.name, identity=each.identity.public, **about)
+        enter(committee, owners_change(committee, each.identity, approval))
+    assert local.outcome(service.request()) == "ok"
+
+
+async def test_a_member_of_another_team_does_not_replace_inherited_data(owners, dora, heir, monkeypatch, tmp_path):
+    """Bob has left the team dora, and is still in the team alice."""
+    async with connect(owners.scene) as alice, bobs_profile(owners.scene) as bob:
+        to, signer = await alice.key_export("key-1"), (await bob._session.unlocked("owner")).identity
+        (plain := tmp_path / "plain").write_text("real")
+        real = Sealer(describe(to, dora, "d", "personal"), to, dora.identity, silent).seal(plain, tmp_path / "d.kqs")
+        value = DataSetValue(owner="dora", identity=dora.identity.public, name="d", digest=real.digest)
+        own = owners.alice.identity
+        await owners.enter(owners_change(owners.committee, own, replace(value, signer=own.public)))
+        for team in (alice, heir):
+            await team.team_add("bob", until="1d", actions=["store"])
+        await heir.team_remove("bob")
+        false = await forge(heir, signer, tmp_path)
+        everywhere(monkeypatch, false)
+        await fails(Reason.DIGEST, find_data(heir._session, "d"))
+        member = Delegate("bob", signer.public)
+        value = DataSetValue(owner="alice", identity=own.public, name="d", digest=false.digest, delegate=member)
+        await owners.enter(owners_change(owners.committee, signer, value))
+        await fails(Reason.DIGEST, find_data(heir._session, "d"))
+
+
+async def test_a_notice_under_another_name_does_not_pass_for_a_registration(owners, heir):
+    """The next owner of the name dora could release what is registered under it."""
+    await heir.team_add("bob", until="1d", actions=["encrypt"])
+    stranger, own = Identity.generate(), owners.alice.identity.public
+    notice = DataNotice(owners.committee.cluster, "key-1", 1, "dora", 1, REGISTER, (slots_file("alice", "app"),))
+    value = Notice(owner="dora", identity=own, notice=notice, delegate=Delegate("bob", stranger.public))
+    await owners.enter(owners_change(owners.committee, stranger, value, replaces=""))
+    async with connect(owners.scene) as alice:
+        await Epochs(alice._session, SimpleNamespace(owner="alice", name="app", key_id="key-1"), own).keep(1)
+    for node in owners.committee.nodes.values():
+        assert [each.owner for each in dependents(node.keystore, "key-1", 1)] == ["alice", "dora"]
