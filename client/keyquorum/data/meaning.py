@@ -68,7 +68,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
         raise _lost_push(name)
     if about.owner == me.name and statements.latest(inherits).digest:
         # An heir's names share their topics. A member of one team could give the name to false data of another.
-        await _require_listed_owner(changes, about)
+        await _require_listed_owner(changes, about, header.digest)
     if about.owner == me.name and about.owner_identity != me.owner_identity:
         # A transfer could give the name back to a data set that another identity has replaced or removed.
         await require_undisputed(changes, about, header.digest, me.owner_identity)
@@ -129,13 +129,13 @@ def _topic(about: Description) -> Topic:
     return Topic(DataSetValue.KIND, about.name, about.owner_identity)
 
 
-async def _require_listed_owner(changes: Changes, about: Description) -> None:
+async def _require_listed_owner(changes: Changes, about: Description, digest: str) -> None:
     """Only the owner can read the value. For a grantee, custodians compare the names."""
     value = await data_set_in(changes, _topic(about))
-    if value is not None and (value.owner, value.digest) != (about.owner, about.digest):
+    if value is not None and (value.owner, value.digest) != (about.owner, digest):
         message = f"the ledger does not have this data set as {about.owner}/{about.name}"
         step = "Use the digest of the data set that you mean, and tell the coordinator's admin."
-        raise RefusedError(Reason.DIGEST, message, actual=about.digest, next_step=step)
+        raise RefusedError(Reason.DIGEST, message, actual=digest, next_step=step)
 
 
 async def _require_never_listed(changes: Changes, about: Description, digest: str, me: LoadedKeys) -> None:
