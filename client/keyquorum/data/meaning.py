@@ -66,7 +66,9 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     # A kept push could be from a fork, in which it has never met the push or removal that the ledger has decided.
     if stated.means != statements.newest(topic).means:
         raise _lost_push(name)
-    if about.owner == me.name and statements.latest(inherits).digest:
+    # An heir's own job needs no grant for the data of its other names, so custodians would not compare them.
+    is_own_identity = me.delegate is None and about.owner_identity == me.owner_identity
+    if (about.owner == me.name or is_own_identity) and statements.latest(inherits).digest:
         # An heir's names share their topics. A member of one team could give the name to false data of another.
         await _require_listed_owner(changes, about, header.digest)
     if about.owner == me.name and about.owner_identity != me.owner_identity:

@@ -71,7 +71,8 @@ class Acting:
             raise RefusedError(
                 Reason.UNKNOWN_OWNER,
                 f"{peer.name} may not act for {name}",
-                next_step=f"`keyquorum identity show {name}` says who controls that name.",
+                next_step=f"`keyquorum identity show {name}` says who controls that name. "
+                "That owner adds members with `keyquorum team add`.",
             )
         # Someone who has left still has the profile.
         if last is not None:

@@ -153,7 +153,8 @@ class DataSets:
         return data
 
     def require_own(self, signed: Manifest | KeyRequest, data: Data) -> None:
-        """The identity in ``signed`` has sealed or inherited each data set that comes without a grant."""
+        """The identity in ``signed`` has sealed or inherited each data set that comes without a grant. No grant
+        names it if it is retired."""
         self.require_user(signed.owner_identity, data)
 
     def require_user(self, user: PublicIdentity, data: Data) -> None:
@@ -162,6 +163,11 @@ class DataSets:
             if grant is None and header.description.owner_identity != user:
                 # A later owner can get the same name.
                 self._require_inherited(header, user)
+            # A service outlasts its signer. It would pass the data to an heir that the data's owner has not chosen.
+            if grant is not None and grant.to_identity and self._control.is_retired(user):
+                message = f"grant {grant.id} is for an earlier identity of {grant.to}"
+                step = f"Ask {header.description.owner} for a new grant. Then run `keyquorum service update DIR`."
+                raise RefusedError(Reason.GRANT, message, next_step=step)
 
     def _require_inherited(self, header: DataSetHeader, user: PublicIdentity) -> None:
         about, epoch = header.description, self._epochs.active(header.key_id, header.epoch)

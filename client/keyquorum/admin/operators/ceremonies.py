@@ -55,7 +55,7 @@ __all__ = ["Ceremonies", "CeremonyRecord", "Ended", "approval_step", "ceremony_r
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
 _EARLY_SECONDS = 10.0
 _ID = re.compile("[0-9a-f]{32}")
-_NOT_CANCELLED = "No quorum has confirmed a cancellation, so the ceremony may still complete."
+_NOT_CANCELLED = "No quorum has confirmed a cancellation, so the ceremony may be done or may still complete."
 _PAGE = 50
 _MAX_PAGES = 20_000
 

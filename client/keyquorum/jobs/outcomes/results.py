@@ -276,11 +276,14 @@ class JobFailedError(StateError):
     def __init__(self, result: Result) -> None:
         statement = result.statement
         self._result = result
+        expected, actual = "exit code 0", f"exit code {statement.exit_code}"
+        if statement.exit_code == 0:  # for example, only the output was too large
+            expected, actual = "outcome completed", f"outcome {statement.outcome}"
         super().__init__(
             Reason.JOB_FAILED,
             f"job {result.job_id} ended as {statement.outcome}" + (f": {statement.reason}" if statement.reason else ""),
-            expected="exit code 0",
-            actual=f"exit code {statement.exit_code}",
+            expected=expected,
+            actual=actual,
             next_step=_TRY if _WITHHELD in statement.reason else f"Read its log: keyquorum job logs {result.job_id}",
             details={"job": result.job_id, "outcome": statement.outcome, "exit_code": str(statement.exit_code)},
         )

@@ -1,0 +1,99 @@
+"""The gate, the status and the worker judge a grant alike, also after a transfer."""
+
+import asyncio
+from dataclasses import replace
+from itertools import product
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from keyquorum.jobs.grants.named_data import find_data
+from keyquorum_core.changes.owners import DataSetValue
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.parts import DataInput
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.manifest import sign_manifest
+from keyquorum_core.job.options import JobOptions
+from keyquorum_custodian.release.data_sets import Data
+from keyquorum_gpu_worker.attempt.data import JobData
+from keyquorum_protos.v1 import sealing_pb2 as pb
+from tests.adversarial.one_liar.test_names_of_an_heir import dora, heir, older, owners, scene, with_bob
+from tests.adversarial.one_liar.test_teams_of_an_heir import granted_job, local
+from tests.adversarial.owners.test_delegates import Team
+from tests.adversarial.promises.test_keys_as_stated import fails
+from tests.adversarial.reports.test_false_stored_headers import bobs_profile, connect
+from tests.adversarial.reports.test_forged_by_former_members import everywhere, forge
+from tests.support.ceremonies import refused
+from tests.support.scenes.changes import enter, owners_change
+from tests.unit.gate.test_heirs_at_the_gate import AlicesService
+
+__all__ = ["dora", "heir", "local", "older", "owners", "scene", "with_bob"]
+
+
+def granted_service(local, **limits):
+    service = AlicesService(local, local.header)
+    service.inputs = (DataInput(local.header.encoded, local.listed(**limits)),)
+    return service
+
+
+@pytest.mark.parametrize("how", ["handed over", "handed over and revoked", "recovered"])
+def test_a_service_does_not_keep_a_grant_to_its_retired_identity(local, how):
+    alice, service, gate = local.committee.owner, granted_service(local), local.node.gate
+    grant = Grant.open(service.inputs[0].grant, local.header)
+    assert local.outcome(service.request()) == "ok"
+    local.transfer(alice, name="alice", by_operators=how == "recovered")
+    if how.endswith("revoked"):
+        enter(local.committee, local.revocation(alice))
+    # The status tells the data's owner that this grant does not work.
+    refused(Reason.GRANT, gate.require_asker, "alice", grant.to_identity, "key-1", 1)
+    assert local.outcome(service.request()) is Reason.GRANT
+    refused(Reason.GRANT, gate.require_data, Data(b"", ((local.header, grant),)), alice.identity.public)
+
+
+def test_a_grant_between_an_heirs_names_cannot_be_left_out(local):
+    job, given = granted_job(local, outputs={"mean": 8})
+    signed = sign_manifest(job, local.committee.owner.identity)
+    request = Team.logged(local, signed, local.evidence, (DataInput(given.header),), data=job.options.data_sets)
+    assert local.outcome(request) is Reason.DELEGATION
+
+
+def test_no_renewal_changes_the_limits(local):
+    job, given = granted_job(local, outputs={"mean": 8})
+    limited, documents = Grant.peek(given.grant), SimpleNamespace(manifest=job, job_id="a" * 26)
+    reviewed = replace(limited, review_outputs=local.bob.recipient.public)
+    grants = b"", given.grant, reviewed.sign(local.bob.identity)
+    for pair in product(grants, repeat=2):
+        answers = [pb.GetJobDataResponse(data=[{"header": given.header, "grant": each}]) for each in pair]
+        data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(side_effect=answers))))
+        asyncio.run(data.parts(documents))
+        if pair[0] != pair[1]:
+            refused(Reason.GRANT, asyncio.run, data.parts(documents))
+
+
+async def test_an_heir_takes_no_false_data_of_its_other_name(owners, heir, monkeypatch, tmp_path):
+    """Bob has left the team dora, and is still in the team alice. Alice names dora/d in a job of her own name."""
+    async with connect(owners.scene) as alice, bobs_profile(owners.scene) as bob:
+        signer, own = (await bob._session.unlocked("owner")).identity, owners.alice.identity
+        for team in (alice, heir):
+            await team.team_add("bob", until="1d", actions=["store"])
+        await heir.team_remove("bob")
+        false = await forge(heir, signer, tmp_path)
+        everywhere(monkeypatch, false)
+        member = Delegate("bob", signer.public)
+        value = DataSetValue(owner="alice", identity=own.public, name="d", digest=false.digest, delegate=member)
+        await owners.enter(owners_change(owners.committee, signer, value))
+        await fails(Reason.DIGEST, find_data(alice._session, "dora/d"))
+        await owners.enter(owners_change(owners.committee, own, replace(value, owner="dora", delegate=None)))
+        assert (await find_data(alice._session, "dora/d")).digest == false.digest
+
+
+def test_an_heirs_own_job_needs_no_grant_for_its_other_name(local):
+    """So custodians compare no names, and only the client can refuse false data."""
+    local.transfer()
+    header, bob = local.sealed(local.heir, name="unlisted"), local.bob.identity
+    options = JobOptions(data={"/d": header.digest})
+    signed = sign_manifest(local.committee.manifest(owner="bob", owner_identity=bob.public, options=options), bob)
+    request = Team.logged(local, signed, local.evidence, (DataInput(header.encoded),), data=options.data_sets)
+    assert local.outcome(request) == "ok"
