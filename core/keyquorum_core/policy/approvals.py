@@ -14,8 +14,9 @@ from keyquorum_core.policy.policies import Policy
 
 __all__ = ["FindApprovals", "lacking", "with_approvals"]
 
-FindApprovals: TypeAlias = Callable[[Collection[str]], Iterable[Approvals]]
-"""Given the names of some people, returns their approvals of a release: one group for each reason."""
+FindApprovals: TypeAlias = Callable[[Collection[str]], tuple[frozenset[str], Iterable[Approvals]]]
+"""Gets the people whom the policies name. Returns those who are not the asker under another name, and their approvals,
+in one group for each reason."""
 _PLACE: Final = ("context", "approvals")
 
 

@@ -162,7 +162,8 @@ class PolicySeat:
         people = engine.approvers(request)
         # The one who asks could be among the approvers, and approve its own request.
         people -= {request.resource.attrs.get("owner"), request.resource.attrs.get("delegate")}  # check
-        groups = sorted(approvals(people), key=lambda each: len(each.by)) if approvals and people else []
+        people, found = approvals(people) if approvals and people else (people, ())
+        groups = sorted(found, key=lambda each: len(each.by))
         tried = [with_approvals(request, each) for each in groups] or [request]
         for request in tried:
             decision = engine.decide(request)

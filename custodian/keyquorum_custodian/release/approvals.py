@@ -28,6 +28,16 @@ class Approvers:
     payload_sha256: str
     now: int
 
+    def among(self, job: JobFacts, people: Collection[str]) -> tuple[frozenset[str], list[Approvals]]:
+        """Those of these people whom a refusal may tell the caller to ask, and the approvals so far."""
+        return frozenset(name for name in people if not self._is_asking(name)), self.find(job, people)
+
+    def _is_asking(self, name: str) -> bool:
+        try:
+            return self.identity_of(name) in (self.asker.identity, self.owner_identity)
+        except KeyquorumError:
+            return False
+
     def find(self, job: JobFacts, people: Collection[str]) -> list[Approvals]:
         """The approvals of these people, in one group for each reason."""
         scopes = self.asker.for_document(self.payload_sha256), self.asker.for_period(job.key, job.classification)

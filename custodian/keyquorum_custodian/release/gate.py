@@ -562,7 +562,7 @@ class Gate:
         ledger."""
         facts = case.verified.facts
         case.decision = self._policy.check_recipient(
-            facts, case.appraisal, logged=True, approvals=lambda people: self._approvers(case).find(facts, people)
+            facts, case.appraisal, logged=True, approvals=lambda people: self._approvers(case).among(facts, people)
         )
         # A coordinator could withhold the successor of a policy that permits too much.
         case.revocations.require_standing("policy", case.decision.bundle_digest)

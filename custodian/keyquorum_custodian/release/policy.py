@@ -179,7 +179,7 @@ class CustodianPolicy(PolicySeat):
         self.decide(lambda situation: situation.open(data, job, self._facts(appraisal)))  # check
         # A job could call itself public, and so escape the rules for jobs with this classification.
         applied = data.applied_to(job)
-        approvals = None if approvers is None else partial(approvers.find, applied)
+        approvals = None if approvers is None else partial(approvers.among, applied)
         self.check_recipient(applied, appraisal, logged=True, approvals=approvals)
 
     def _facts(self, appraisal: Appraisal) -> WorkerFacts:

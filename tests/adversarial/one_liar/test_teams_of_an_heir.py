@@ -110,7 +110,7 @@ def test_an_heir_does_not_approve_its_inherited_service(local):
     scope = Asker("alice", "", committee.owner.identity.public).for_period("key-1", "internal")
     about = {"request": scope, "scope": scope, "reason": "audit", "not_after": START + 999}
     for each in (local.bob, carol):
-        assert local.outcome(service.request()) is Reason.APPROVAL, f"before {each.name}"
+        assert refused(Reason.APPROVAL, local.node.gate.release, service.request()).details["approvers"] == "carol"
         approval = Approval(owner=each.name, identity=each.identity.public, **about)
         enter(committee, owners_change(committee, each.identity, approval))
     assert local.outcome(service.request()) == "ok"
