@@ -48,7 +48,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     if changes is None:
         return
     topic, name = _topic(about), f"{about.owner}/{about.name}"
-    inherits = heirs_name(about.owner_identity.fingerprint)
+    inherits = _heirs_mark(about)
     statements = (await changes.read([topic, UPGRADED, inherits])).statements
     stated, me = statements.latest(topic), await session.unlocked("owner")
     if not stated.means and not is_complete:
@@ -68,7 +68,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
         raise _lost_push(name)
     # An heir's own job needs no grant for the data of its other names, so custodians would not compare them.
     is_own_identity = me.delegate is None and about.owner_identity == me.owner_identity
-    if (about.owner == me.name or is_own_identity) and statements.latest(inherits).digest:
+    if stated.digest and (about.owner == me.name or is_own_identity) and statements.latest(inherits).digest:
         # An heir's names share their topics. A member of one team could give the name to false data of another.
         await _require_listed_owner(changes, about, header.digest)
     if about.owner == me.name and about.owner_identity != me.owner_identity:
@@ -80,14 +80,14 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
     """Warn of the data sets in a list whose names a quorum does not confirm."""
     if (changes := session.changes("owner")) is None:
         return
-    doubted = list[str]()
-    for first in range(0, len(shown), MAX_ASKED):
-        some = [(each, _topic(each)) for each in shown[first : first + MAX_ASKED]]
+    doubted, at_once = list[str](), MAX_ASKED // 2
+    for first in range(0, len(shown), at_once):
+        some = shown[first : first + at_once]
         try:
-            statements = (await changes.ask({topic for _, topic in some})).statements
-            doubted += [each.name for each, topic in some if _meanings(statements, topic) != {each.digest}]
+            statements = (await changes.ask({*map(_topic, some), *map(_heirs_mark, some)})).statements
+            doubted += [each.name for each in some if not await _is_confirmed(changes, statements, each)]
         except UnavailableError:  # a list must be possible while custodians are away
-            doubted += [each.name for each, _ in some]
+            doubted += [each.name for each in some]
     if doubted:
         message = "warning: only the coordinator says what these names mean: %s. `keyquorum data show NAME` says why."
         _LOG.warning(message, some_of(doubted))
@@ -122,6 +122,21 @@ def require_same_key(value: DataSetValue, header: DataSetHeader) -> None:
         raise RefusedError(Reason.UNKNOWN_KEY, message, expected=value.key_id, actual=header.key_id, next_step=step)
 
 
+async def _is_confirmed(changes: Changes, statements: Statements, about: Description) -> bool:
+    if _meanings(statements, _topic(about)) != {about.digest}:
+        return False
+    if statements.latest(_heirs_mark(about)).digest:
+        try:
+            await _require_listed_owner(changes, about, about.digest)
+        except RefusedError:
+            return False
+    return True
+
+
+def _heirs_mark(about: Description) -> Topic:
+    return heirs_name(about.owner_identity.fingerprint)
+
+
 def _meanings(statements: Statements, topic: Topic) -> set[str]:
     """What the name means in the ledger, and in a change that custodians keep from a lost one."""
     return {statements.newest(topic).means, statements.latest(topic).means}
@@ -134,7 +149,8 @@ def _topic(about: Description) -> Topic:
 async def _require_listed_owner(changes: Changes, about: Description, digest: str) -> None:
     """Only the owner can read the value. For a grantee, custodians compare the names."""
     value = await data_set_in(changes, _topic(about))
-    if value is not None and (value.owner, value.digest) != (about.owner, digest):
+    # The coordinator could send this second question to a stale quorum, which has no value yet.
+    if value is None or (value.owner, value.digest) != (about.owner, digest):
         message = f"the ledger does not have this data set as {about.owner}/{about.name}"
         step = "Use the digest of the data set that you mean, and tell the coordinator's admin."
         raise RefusedError(Reason.DIGEST, message, actual=digest, next_step=step)
@@ -167,7 +183,10 @@ async def require_undisputed(changes: Changes, about: Description, digest: str, 
             continue
         # A removal holds until that identity, or one of its heirs, signs for this data set.
         own = await data_set_in(changes, _topic(about))
-        if own is None or own.signer is None or not await leads_to(changes, other, own.signer):
+        # The coordinator could delay this question until the heir has signed a removal, or for another data set.
+        if own is None or own.digest != digest:
+            raise _disputed(about, digest)
+        if own.signer is None or not await leads_to(changes, other, own.signer):
             raise _disputed(about, digest)
 
 

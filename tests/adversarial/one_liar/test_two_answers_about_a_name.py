@@ -1,0 +1,90 @@
+"""Two true answers about a data set's name never add up to a meaning that it has never had."""
+
+import asyncio
+
+import pytest
+
+from keyquorum.data import meaning
+from keyquorum.data.listing import Listing
+from keyquorum.data.sealed.sealing import describe
+from keyquorum.data.store import Store
+from keyquorum_core.changes.delegations import Delegation, Delegations
+from keyquorum_core.changes.owners import DataSetValue
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import Reason
+from tests.adversarial.notices.test_reads_in_a_fork import witnessed
+from tests.adversarial.one_liar.test_teams_of_an_heir import local
+from tests.adversarial.owners.test_unwanted_transfers import session_of
+from tests.adversarial.transitions.test_former_heirs import adds_grant
+from tests.adversarial.transitions.test_overlapping_commands import delay
+from tests.adversarial.transitions.test_rival_identities import by_name, listing_of
+from tests.support.ceremonies import refused
+from tests.support.data_sets import SECRET
+from tests.support.scenes.changes import enter, owners_change
+from tests.support.scenes.gate import START
+from tests.support.scenes.transitions import vouch
+
+__all__ = ["local"]
+
+
+def forged(local):
+    """Bob inherits the hospital. Alice has left that team, and is still in Bob's. Returns her header and change."""
+    local.transfer()
+    committee, bob, alice = local.committee, local.bob.identity, local.committee.owner.identity
+    terms = {"name": "alice", "fingerprint": alice.public.fingerprint, "actions": ("store",), "not_after": START + 9999}
+    for team, nonces in (("hospital", "0"), ("hospital", ""), ("bob", "1")):
+        members = tuple(Delegation(nonce=each * 32, **terms) for each in nonces)
+        value = Delegations(owner=team, identity=bob.public, delegations=members)
+        enter(committee, owners_change(committee, bob, value))
+    false = make_header(describe(local.to, local.heir, "scans", "internal"), SECRET, local.to, alice)
+    member = Delegate("alice", alice.public)
+    value = DataSetValue(owner="bob", identity=bob.public, name="scans", digest=false.digest, delegate=member)
+    return false, owners_change(committee, alice, value)
+
+
+def test_a_stale_quorum_does_not_hide_which_team_has_listed_a_data_set(local, monkeypatch, caplog):
+    adds_grant(local, local.hospital, local.hospital)
+    false, change = forged(local)
+    committee, liar = witnessed(local)
+    behind, honest, corrupt = committee.ids
+    liar.names = [honest, corrupt]
+    committee.ledger.enter(change)
+    vouch(committee, liar.names, ["w1"])
+    session = session_of(local, local.heir, false)
+    session.changes = lambda _: liar.changes()
+    refused(Reason.DIGEST, asyncio.run, Store(session).meant("scans"))
+
+    async def change_sides():
+        liar.names = [behind, corrupt]
+        monkeypatch.setattr(committee.nodes[corrupt].changes, "states_of", committee.nodes[behind].changes.states_of)
+
+    assert "warning" not in caplog.text
+    delay(monkeypatch, meaning, "data_set_in", change_sides)
+    refused(Reason.DIGEST, asyncio.run, Store(session).meant("scans"))
+
+
+@pytest.mark.parametrize("is_false", [True, False])
+def test_a_list_warns_of_a_name_that_another_team_has_given(local, caplog, is_false):
+    header, change = forged(local)
+    if is_false:
+        enter(local.committee, change)
+    else:
+        asyncio.run(listing_of(local, local.heir).name(header))
+    _, liar = witnessed(local)
+    asyncio.run(meaning.warn_of_other_meanings(liar.session(local.heir), [header.description]))
+    assert ("what these names mean: scans" in caplog.text) == is_false
+
+
+def test_a_second_removal_gives_no_name_back_to_a_delayed_command(local, monkeypatch):
+    adds_grant(local, local.hospital, local.hospital)
+    heir, old = local.admit("hospital"), local.recoverable
+    asyncio.run(listing_of(local, heir).remove_earlier(old))
+    local.transfer(heir=heir, by_operators=True)
+    assert by_name(local, heir, old) is Reason.DIGEST
+
+    async def remove():
+        await (await Listing.of(session_of(local, heir, old))).remove(old, by_name=True)
+
+    delay(monkeypatch, meaning, "rivals", remove)
+    assert by_name(local, heir, old) is Reason.DIGEST
