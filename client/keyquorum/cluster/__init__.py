@@ -6,6 +6,7 @@
 - ``keys``: lists keys, and verifies their certificates
 - ``held_epochs``: completes lists of keys and epochs from the custodians' own
 - ``changes``: enters changes in the ledger, and reads what is in force
+- ``one_reading``: takes all answers of a walk through several topics from one quorum
 - ``report``: judges what became of a command's changes
 - ``warned``: collects the warnings of one request to a server
 - ``connection``: the connection to the coordinator

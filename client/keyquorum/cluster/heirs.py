@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.one_reading import Reader, from_one_reading
 from keyquorum.cluster.session import Session
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader, Description
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
     from keyquorum_core.changes.topics import Topic
@@ -31,14 +31,16 @@ __all__ = [
 ]
 
 
-async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
+@from_one_reading
+async def steps_from(changes: Reader, fingerprint: str) -> list[Step]:
     """The transfers that lead from this identity to the one that acts for it now. Raises ``NO_QUORUM``."""
     from keyquorum_core.changes.transfers import follow_stated, walk_steps
 
     return await follow_stated(walk_steps(fingerprint), partial(_meaning, changes))
 
 
-async def steps_of(changes: Changes, name: str, *, decided: bool = False) -> list[tuple[str, Step]]:
+@from_one_reading
+async def steps_of(changes: Reader, name: str, *, decided: bool = False) -> list[tuple[str, Step]]:
     """The transfers that lead to the owner that controls this name, each with the identity that it retired.
 
     With ``decided``, only those that no fork can undo."""
@@ -50,18 +52,26 @@ async def steps_of(changes: Changes, name: str, *, decided: bool = False) -> lis
     return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
 
 
-async def _meaning(changes: Changes, mark: Topic) -> str:
+async def _meaning(changes: Reader, mark: Topic) -> str:
     return (await changes.read([mark])).statements.newest(mark).means
 
 
-async def _decided_meaning(changes: Changes, mark: Topic) -> str:
+async def _decided_meaning(changes: Reader, mark: Topic) -> str:
     return (await changes.read([mark])).statements.decided(mark).means
 
 
-async def _holders(changes: Changes, name: str, heir: str = "", *, of_any_heir: bool = False) -> list[list[str]]:
+@from_one_reading
+async def _holders(changes: Reader, name: str, heir: str = "", *, of_any_heir: bool = False) -> list[list[str]]:
     from keyquorum_core.changes.transfers import follow_stated, walk_holders
 
     return await follow_stated(walk_holders(name, heir, of_any_heir=of_any_heir), partial(_meaning, changes))
+
+
+@from_one_reading
+async def _inheritance(changes: Reader, name: str, fingerprint: str) -> list[Step]:
+    from keyquorum_core.changes.transfers import follow_stated, walk_inheritance
+
+    return await follow_stated(walk_inheritance(name, fingerprint), partial(_meaning, changes))
 
 
 async def is_own(session: Session, identity: PublicIdentity) -> bool:
@@ -73,10 +83,8 @@ async def is_own(session: Session, identity: PublicIdentity) -> bool:
         return True
     if changes is None:
         return False
-    from keyquorum_core.changes.transfers import follow_stated, walk_inheritance
-
     # An owner whose name the caller has accepted keeps its key. It could seal data or sign services as the caller.
-    steps = await follow_stated(walk_inheritance(me.name, identity.fingerprint), partial(_meaning, changes))
+    steps = await _inheritance(changes, me.name, identity.fingerprint)
     if all(each.heir_fingerprint != own.fingerprint for each in steps):
         return False
     inherited.add(identity)
@@ -156,20 +164,21 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
     return changes is not None and await leads_to(changes, about.owner_identity, signer)
 
 
-async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity]:
+async def earlier_identities(changes: Reader, name: str) -> list[PublicIdentity]:
     """All retired identities that had this name, or had inherited it. They can have different heirs."""
     chains = await _holders(changes, name, of_any_heir=True)
     return await _identities(changes, [each for chain in chains for each in reversed(chain)])
 
 
-async def leads_to(changes: Changes, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
+async def leads_to(changes: Reader, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
     """Whether ``identity`` is ``earlier``, or one of its heirs."""
     if earlier == identity:
         return True
     return any(each.heir_fingerprint == identity.fingerprint for each in await steps_from(changes, earlier.fingerprint))
 
 
-async def givers(changes: Changes, name: str, heir: PublicIdentity) -> list[PublicIdentity]:
+@from_one_reading
+async def givers(changes: Reader, name: str, heir: PublicIdentity) -> list[PublicIdentity]:
     """The identities before ``heir`` in the chains of this name, also those that had lost the name."""
     from keyquorum_core.changes.transfers import follow_stated, walk_givers
 
@@ -177,18 +186,25 @@ async def givers(changes: Changes, name: str, heir: PublicIdentity) -> list[Publ
     return await _identities(changes, found)
 
 
-async def rivals(changes: Changes, owner: str, signer: PublicIdentity, heir: PublicIdentity) -> list[PublicIdentity]:
-    """The identities that could have the owner's name while their commands did not reach what ``signer`` has signed."""
+@from_one_reading
+async def rivals(changes: Reader, owner: str, signer: PublicIdentity, heir: PublicIdentity) -> list[PublicIdentity]:
+    """The identities that could have the owner's name while their commands did not reach what ``signer`` has signed.
+
+    ``heir`` must have inherited from ``signer``. Raises ``NO_QUORUM``."""
     holders = heir, *await givers(changes, owner, heir)
     others = [each for each in holders if not await leads_to(changes, each, signer)]
     names = {each.heir_fingerprint: each.heir for each in await steps_from(changes, signer.fingerprint)}
+    # A quorum that lacks this transfer could also lack what a rival has done before it.
+    if heir.fingerprint not in names:
+        message = f"the custodians that answer lack a transfer of {owner}"
+        raise UnavailableError(Reason.NO_QUORUM, message, next_step="Try again when more custodians answer.")
     # Without a second chain, an heir with another name got the owner's name together with those rights.
     if all(each.fingerprint in names for each in others):
         return [each for each in others if names[each.fingerprint] == owner]
     return others
 
 
-async def earlier_by_chain(changes: Changes, name: str, heir: PublicIdentity) -> list[list[PublicIdentity]]:
+async def earlier_by_chain(changes: Reader, name: str, heir: PublicIdentity) -> list[list[PublicIdentity]]:
     """The retired identities in each chain of the name that ends at ``heir``, the latest first. Raises
     ``UNKNOWN_OWNER`` if it is retired too."""
     from keyquorum_core.changes.transfers import retired_error
@@ -200,7 +216,7 @@ async def earlier_by_chain(changes: Changes, name: str, heir: PublicIdentity) ->
     return [await _identities(changes, each) for each in chains]
 
 
-async def _identities(changes: Changes, retired: list[str]) -> list[PublicIdentity]:
+async def _identities(changes: Reader, retired: list[str]) -> list[PublicIdentity]:
     from keyquorum_core.changes.transfers import Transfer, transfer_topic
     from keyquorum_core.operators.bulletin import peek_bulletin
 

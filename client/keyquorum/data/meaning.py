@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_of
+from keyquorum.cluster.one_reading import Reader, from_one_reading
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
 from keyquorum_core.changes.agreement import Statements
@@ -39,21 +39,21 @@ __all__ = [
 _LOG = logging.getLogger("keyquorum")
 
 
-async def require_meant(session: Session, header: DataSetHeader, *, is_complete: bool = True) -> None:
+async def require_meant(session: Session, header: DataSetHeader, *, is_complete: bool = True) -> bool:
     """Check with a quorum that this data set is the one that has its name now. The coordinator could send any data set
     that ever had it. Until its upload ``is_complete``, the name may mean nothing.
 
-    Raises ``DIGEST``, ``NOT_FOUND`` and ``NO_QUORUM``."""
+    Returns whether the ledger lists it. Raises ``DIGEST``, ``NOT_FOUND`` and ``NO_QUORUM``."""
     changes, about = session.changes("owner"), header.description
     if changes is None:
-        return
+        return False
     topic, name = _topic(about), f"{about.owner}/{about.name}"
     inherits = _heirs_mark(about)
     statements = (await changes.read([topic, UPGRADED, inherits])).statements
     stated, me = statements.latest(topic), await session.unlocked("owner")
     if not stated.means and not is_complete:
         _LOG.warning("warning: only the coordinator says that this is an upload of %s. Do not use its digest.", name)
-        return
+        return False
     if not stated.digest and statements.newest(UPGRADED).digest:
         await _require_never_listed(changes, about, header.digest, me)
         _LOG.warning(
@@ -74,6 +74,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     if about.owner == me.name and about.owner_identity != me.owner_identity:
         # A transfer could give the name back to a data set that another identity has replaced or removed.
         await require_undisputed(changes, about, header.digest, me.owner_identity)
+    return bool(stated.digest)
 
 
 async def warn_of_other_meanings(session: Session, shown: Sequence[Description]) -> None:
@@ -93,13 +94,18 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
         _LOG.warning(message, some_of(doubted))
 
 
-async def require_listed_key(session: Session, header: DataSetHeader) -> None:
+async def require_listed_key(session: Session, header: DataSetHeader, *, is_listed: bool) -> None:
     """Raises ``UNKNOWN_KEY`` if the ledger has this data set under another key.
 
-    Warns if only another signer names it."""
+    Warns if only another signer names it. ``is_listed`` is from :func:`require_meant`; raises ``NO_QUORUM`` if this
+    quorum denies that."""
     if (changes := session.changes("owner")) is None:
         return
     value = await data_set_in(changes, _topic(header.description))
+    # The coordinator could send this second question to a stale quorum, and so turn a refusal into a warning.
+    if is_listed and (value is None or value.digest != header.digest):
+        message = f"two quorums of custodians differ on what {header.description.name} means"
+        raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command.")
     if value is not None and value.digest == header.digest and value.key_id:
         require_same_key(value, header)
     elif not is_trusted(header, await session.unlocked("owner")):
@@ -122,7 +128,7 @@ def require_same_key(value: DataSetValue, header: DataSetHeader) -> None:
         raise RefusedError(Reason.UNKNOWN_KEY, message, expected=value.key_id, actual=header.key_id, next_step=step)
 
 
-async def _is_confirmed(changes: Changes, statements: Statements, about: Description) -> bool:
+async def _is_confirmed(changes: Reader, statements: Statements, about: Description) -> bool:
     if _meanings(statements, _topic(about)) != {about.digest}:
         return False
     if statements.latest(_heirs_mark(about)).digest:
@@ -146,7 +152,7 @@ def _topic(about: Description) -> Topic:
     return Topic(DataSetValue.KIND, about.name, about.owner_identity)
 
 
-async def _require_listed_owner(changes: Changes, about: Description, digest: str) -> None:
+async def _require_listed_owner(changes: Reader, about: Description, digest: str) -> None:
     """Only the owner can read the value. For a grantee, custodians compare the names."""
     value = await data_set_in(changes, _topic(about))
     # The coordinator could send this second question to a stale quorum, which has no value yet.
@@ -156,7 +162,8 @@ async def _require_listed_owner(changes: Changes, about: Description, digest: st
         raise RefusedError(Reason.DIGEST, message, actual=digest, next_step=step)
 
 
-async def _require_never_listed(changes: Changes, about: Description, digest: str, me: LoadedKeys) -> None:
+@from_one_reading
+async def _require_never_listed(changes: Reader, about: Description, digest: str, me: LoadedKeys) -> None:
     """A former member or a retired key could seal data under an identity that has never used this name."""
     if about.owner != me.name:  # only the owner can read what its identities have listed
         if await steps_of(changes, about.owner):
@@ -172,7 +179,8 @@ async def _require_never_listed(changes: Changes, about: Description, digest: st
             raise _disputed(about, digest)
 
 
-async def require_undisputed(changes: Changes, about: Description, digest: str, heir: PublicIdentity) -> None:
+@from_one_reading
+async def require_undisputed(changes: Reader, about: Description, digest: str, heir: PublicIdentity) -> None:
     """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
     for other in await rivals(changes, about.owner, about.owner_identity, heir):
         value = await data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
@@ -190,7 +198,7 @@ async def require_undisputed(changes: Changes, about: Description, digest: str, 
             raise _disputed(about, digest)
 
 
-async def _may_have_removed(changes: Changes, name: str, digest: str, other: PublicIdentity) -> bool:
+async def _may_have_removed(changes: Reader, name: str, digest: str, other: PublicIdentity) -> bool:
     """Whether ``other`` can have taken the name from this data set, although its present value does not show that."""
     # An heir has one topic for all owners' names. Only the mark outlasts its next push as another owner.
     marks = replaced(other, name), ended(other, removal_id(digest))
@@ -200,7 +208,7 @@ async def _may_have_removed(changes: Changes, name: str, digest: str, other: Pub
     return any(map(statements.is_left_out, (topic, *marks))) or any(statements.newest(each).digest for each in marks)
 
 
-async def data_set_in(changes: Changes, topic: Topic) -> DataSetValue | None:
+async def data_set_in(changes: Reader, topic: Topic) -> DataSetValue | None:
     reading = await changes.read([topic], contents=True)
     stated = reading.statements.newest(topic)
     return DataSetValue.of(reading.content(stated)) if stated.digest else None

@@ -1,0 +1,65 @@
+"""Gives a function that reads topics step by step all of its answers from one quorum (docs/spec/changes.md).
+
+The coordinator can send each question to another quorum, or delay it. True answers could then add up to a state that
+the ledger has never had.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from contextlib import suppress
+from functools import wraps
+from typing import Concatenate, ParamSpec, Protocol, TypeVar
+
+from keyquorum.cluster.changes import Reading
+from keyquorum_core.changes.topics import Topic
+
+__all__ = ["Reader", "from_one_reading"]
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+class Reader(Protocol):
+    """The part of :class:`keyquorum.cluster.changes.Changes` that reads topics."""
+
+    async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading: ...
+
+
+class _NotAskedError(Exception):
+    """The last question lacks something that the function needs."""
+
+
+class _LastReading:
+    """Answers from one reading, and notes what the next question must have."""
+
+    def __init__(self) -> None:
+        self.topics = set[Topic]()
+        self.contents = False
+        self.reading: Reading | None = None
+
+    async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
+        missing = set(topics) - self.topics
+        if self.reading is None or missing or (contents and not self.contents):
+            self.topics |= missing
+            self.contents |= contents
+            raise _NotAskedError
+        return self.reading
+
+
+def from_one_reading(
+    function: Callable[Concatenate[Reader, _P], Awaitable[_T]],
+) -> Callable[Concatenate[Reader, _P], Coroutine[None, None, _T]]:
+    """When the function needs a new topic, ask for that and all earlier ones, and run it again. It must only read."""
+
+    @wraps(function)
+    async def run(changes: Reader, /, *given: _P.args, **named: _P.kwargs) -> _T:
+        if isinstance(changes, _LastReading):  # the caller begins again
+            return await function(changes, *given, **named)
+        last = _LastReading()
+        while True:
+            with suppress(_NotAskedError):
+                return await function(last, *given, **named)
+            last.reading = await changes.read(tuple(last.topics), contents=last.contents)
+
+    return run

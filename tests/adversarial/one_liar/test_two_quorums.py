@@ -1,0 +1,161 @@
+"""Answers of a present and of a stale quorum never add up to a state that the ledger has never had."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, patch
+
+from keyquorum.cluster.heirs import is_own
+from keyquorum.data import storage_methods
+from keyquorum.data.listing import Listing
+from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.store import Entry, Store
+from keyquorum_core.changes import waiting
+from keyquorum_core.changes.owners import CipherValue, DataSetValue
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.transfers import displaced, transferred
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import KeyquorumError, Reason
+from tests.adversarial.notices.test_reads_in_a_fork import witnessed
+from tests.adversarial.one_liar.test_teams_of_an_heir import local
+from tests.adversarial.owners.test_unwanted_transfers import session_of
+from tests.adversarial.transitions.test_former_heirs import adds_grant
+from tests.adversarial.transitions.test_rival_identities import pushes
+from tests.support.ceremonies import refused
+from tests.support.data_sets import SECRET, sealing_key_of
+from tests.support.scenes.changes import enter, owners_change
+from tests.support.scenes.transfers import PERIOD
+from tests.support.scenes.transitions import vouch
+
+__all__ = ["local"]
+
+
+class TwoQuorums:
+    """The first custodian is honest and behind. The third is corrupt, and sides with it if ``is_stale`` says so."""
+
+    def __init__(self, scene):
+        self.scene = scene
+        self.committee, self.liar = witnessed(scene)
+        self.is_stale = lambda topics, contents: False
+
+    def decides(self, *contents):
+        for each in contents:
+            self.committee.ledger.enter(each)
+        vouch(self.committee, self.committee.ids[1:], ["w1"])
+
+    def ends(self, *transfers):
+        self.committee.clock.now += PERIOD
+        self.decides(*(word for each in transfers for word in self.scene.words_for(each)))
+        for each in transfers:
+            marks = [node.changes.newest(waiting.topic(name_of(each).digest)) for node in self.committee.nodes.values()]
+            assert [mark.means == waiting.OVER for mark in marks] == [False, True, True]
+
+    def session(self, keys, header):
+        made = session_of(self.scene, keys, header)
+        made.changes = lambda _: self._changes()
+        return made
+
+    def _changes(self):
+        changes, nodes = self.liar.changes(), self.committee.nodes
+        (behind, honest, corrupt), ask = self.committee.ids, changes.ask
+
+        async def routed(topics, digests=(), *, contents=False):
+            side = behind if self.is_stale(topics, contents) else honest
+            self.liar.names = [side, corrupt]
+            with patch.object(nodes[corrupt].changes, "states_of", nodes[side].changes.states_of):
+                return await ask(topics, digests, contents=contents)
+
+        async def entered(content, *, restricts=False):
+            self.liar.names = [honest, corrupt]
+            self.decides(content)
+            return await self.liar.enter(content, restricts=restricts)
+
+        changes.ask, changes.enter = routed, entered
+        return changes
+
+
+def second_chain(scene, lost):
+    """Bob has the name already. One custodian misses that he also inherits ``lost``."""
+    order = scene.announce(lost, by_operators=True)
+    quorums = TwoQuorums(scene)
+    quorums.ends(order)
+    quorums.is_stale = lambda topics, _: displaced(lost.identity.public.fingerprint) in topics
+    return quorums
+
+
+def test_a_push_ends_the_grants_of_a_chain_that_every_custodian_knows(local):
+    grant = adds_grant(local, local.hospital, local.hospital)
+    local.transfer()
+    quorums = second_chain(local, replace(local.hospital, identity=Identity.generate()))
+    new = local.sealed(local.heir, name="scans")
+    asyncio.run(asyncio.run(Listing.of(quorums.session(local.heir, new))).name(new))
+    vouch(local.committee, keys=["w1"])
+    local.passes(0)
+    assert local.uses(grant, local.recoverable) is Reason.REVOKED
+
+
+def test_no_epoch_is_released_that_an_earlier_chain_allows(local, monkeypatch):
+    lost = replace(local.hospital, identity=Identity.generate())
+    scope = {"owner": "hospital", "key_id": "key-1", "name": "app"}
+    limit = CipherValue(identity=lost.identity.public, oldest=2, **scope)
+    enter(local.committee, owners_change(local.committee, lost.identity, limit))
+    local.transfer()
+    session = second_chain(local, lost).session(local.heir, local.header)
+    state = SimpleNamespace(epochs=[SimpleNamespace(epoch=1, kept=True, release_at=0)])
+    monkeypatch.setattr(Epochs, "state", AsyncMock(return_value=state))
+    assert asyncio.run(Epochs(session, SimpleNamespace(**scope), local.bob.identity.public).release()) == ()
+
+
+def test_a_hidden_chain_gives_no_name_back(local):
+    adds_grant(local, local.hospital, local.hospital)
+    pushes(local, again := local.admit("hospital"), "scans")
+    local.transfer(again)
+    session = second_chain(local, local.hospital).session(local.heir, local.recoverable)
+    refused(Reason.NO_QUORUM, asyncio.run, Store(session).meant("scans"))
+
+
+def test_a_hidden_push_before_the_transfer_gives_no_name_back(local):
+    adds_grant(local, local.hospital, local.hospital)
+    again = local.admit("hospital")
+    order = local.announce(heir=again, by_operators=True)
+    quorums = TwoQuorums(local)
+    value = DataSetValue(owner="hospital", identity=again.identity.public, name="scans", digest="1" * 64)
+    quorums.decides(owners_change(local.committee, again.identity, value))
+    quorums.ends(order)
+    store = Store(quorums.session(again, local.recoverable))
+    refused(Reason.DIGEST, asyncio.run, store.meant("scans"))
+    quorums.is_stale = lambda topics, _: value.topic in topics
+    refused(Reason.NO_QUORUM, asyncio.run, store.meant("scans"))
+
+
+def test_an_heir_that_has_lost_the_name_does_not_count(local):
+    local.transfer(heir=(former := local.admit("carol")))
+    lost = replace(local.hospital, identity=Identity.generate())
+    orders = local.announce(lost, by_operators=True), local.announce(former, name="carol")
+    quorums = TwoQuorums(local)
+    quorums.ends(*orders)
+    session = quorums.session(local.heir, local.header)
+    assert not asyncio.run(is_own(session, former.identity.public))
+    quorums.is_stale = lambda topics, _: transferred("hospital") in topics
+    assert not asyncio.run(is_own(session, former.identity.public))
+
+
+def test_a_rewrap_by_name_refuses_another_key(local, monkeypatch):
+    """The store and the rewrap are stand-ins. Bob stands for a former member."""
+    own, real = local.hospital.identity, local.sealed(name="new")
+    false = make_header(real.description, SECRET, sealing_key_of(local.committee, "key-2"), local.bob.identity)
+    quorums = TwoQuorums(local)
+    value = DataSetValue(owner="hospital", identity=own.public, name="new", digest=real.digest, key_id=real.key_id)
+    quorums.decides(owners_change(local.committee, own, value))
+    monkeypatch.setattr(Store, "get", AsyncMock(return_value=Entry(false, SimpleNamespace(name="new", complete=True))))
+    monkeypatch.setattr(Store, "announce", AsyncMock())
+    monkeypatch.setattr(storage_methods, "start_of_body", AsyncMock(return_value=b""))
+    monkeypatch.setattr(storage_methods, "rewrap_header", rewrap := AsyncMock())
+    methods = storage_methods.StorageMethods(quorums.session(local.hospital, false))
+    refused(Reason.UNKNOWN_KEY, asyncio.run, methods.data_rewrap("new"))
+    quorums.is_stale = lambda _, contents: contents
+    with suppress(KeyquorumError):
+        asyncio.run(methods.data_rewrap("new"))
+    rewrap.assert_not_called()
