@@ -9,7 +9,8 @@ from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_
 from keyquorum.cluster.one_reading import Reader, from_one_reading
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import Stated, Statements
+from keyquorum_core.changes.delegations import sealer
 from keyquorum_core.changes.owners import (
     DataSetValue,
     ended,
@@ -47,18 +48,37 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     changes, about = session.changes("owner"), header.description
     if changes is None:
         return False
+    me, name = await session.unlocked("owner"), f"{about.owner}/{about.name}"
+    stated = await _checked_meaning(changes, header, me, is_complete=is_complete)
+    if stated.means:
+        return True
+    if not is_complete:
+        _LOG.warning("warning: only the coordinator says that this is an upload of %s. Do not use its digest.", name)
+        return False
+    if about.owner != me.name:
+        present = (await changes.about_owner(about.owner)).statements.fingerprint_of(about.owner)
+        # A stale quorum could deny the transfer for which another one has accepted a retired key's header.
+        if present != about.owner_identity.fingerprint:
+            raise _quorums_differ(about)
+    _LOG.warning(
+        "warning: only the coordinator says that %s means %s, because release 0.2 pushed it", name, header.digest
+    )
+    return False
+
+
+@from_one_reading
+async def _checked_meaning(changes: Reader, header: DataSetHeader, me: LoadedKeys, *, is_complete: bool) -> Stated:
+    """The name's change. It means this data set, or nothing for an upload or a data set of release 0.2."""
+    about = header.description
     topic, name = _topic(about), f"{about.owner}/{about.name}"
     inherits = _heirs_mark(about)
     statements = (await changes.read([topic, UPGRADED, inherits])).statements
-    stated, me = statements.latest(topic), await session.unlocked("owner")
+    stated = statements.latest(topic)
     if not stated.means and not is_complete:
-        _LOG.warning("warning: only the coordinator says that this is an upload of %s. Do not use its digest.", name)
-        return False
+        return stated
     if not stated.digest and statements.newest(UPGRADED).digest:
         await _require_never_listed(changes, about, header.digest, me)
-        _LOG.warning(
-            "warning: only the coordinator says that %s means %s, because release 0.2 pushed it", name, header.digest
-        )
+        await _require_known_signer(changes, header)
     elif not stated.means:
         raise no_data_set(name)
     elif stated.means != header.digest:
@@ -74,7 +94,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     if about.owner == me.name and about.owner_identity != me.owner_identity:
         # A transfer could give the name back to a data set that another identity has replaced or removed.
         await require_undisputed(changes, about, header.digest, me.owner_identity)
-    return bool(stated.digest)
+    return stated
 
 
 async def warn_of_other_meanings(session: Session, shown: Sequence[Description]) -> None:
@@ -104,8 +124,7 @@ async def require_listed_key(session: Session, header: DataSetHeader, *, is_list
     value = await data_set_in(changes, _topic(header.description))
     # The coordinator could send this second question to a stale quorum, and so turn a refusal into a warning.
     if is_listed and (value is None or value.digest != header.digest):
-        message = f"two quorums of custodians differ on what {header.description.name} means"
-        raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command.")
+        raise _quorums_differ(header.description)
     if value is not None and value.digest == header.digest and value.key_id:
         require_same_key(value, header)
     elif not is_trusted(header, await session.unlocked("owner")):
@@ -162,7 +181,16 @@ async def _require_listed_owner(changes: Reader, about: Description, digest: str
         raise RefusedError(Reason.DIGEST, message, actual=digest, next_step=step)
 
 
-@from_one_reading
+async def _require_known_signer(changes: Reader, header: DataSetHeader) -> None:
+    """A quorum that lacks the signer's delegation could also lack the transfer before it."""
+    about = header.description
+    if await leads_to(changes, about.owner_identity, header.signer):
+        return
+    mark = sealer(about.owner, about.owner_identity, header.signer.fingerprint)
+    if not (await changes.read([mark])).statements.newest(mark).digest:
+        raise _quorums_differ(about)
+
+
 async def _require_never_listed(changes: Reader, about: Description, digest: str, me: LoadedKeys) -> None:
     """A former member or a retired key could seal data under an identity that has never used this name."""
     if about.owner != me.name:  # only the owner can read what its identities have listed
@@ -220,6 +248,11 @@ def no_data_set(name: str) -> StateError:
         f"data set {name} was removed, or its push did not end",
         next_step="Its owner must push it again, with `keyquorum data push`.",
     )
+
+
+def _quorums_differ(about: Description) -> UnavailableError:
+    message = f"two quorums of custodians differ on what {about.name} means"
+    return UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command.")
 
 
 def _lost_push(name: str) -> RefusedError:

@@ -87,4 +87,4 @@ def test_a_second_removal_gives_no_name_back_to_a_delayed_command(local, monkeyp
         await (await Listing.of(session_of(local, heir, old))).remove(old, by_name=True)
 
     delay(monkeypatch, meaning, "rivals", remove)
-    assert by_name(local, heir, old) is Reason.DIGEST
+    refused(Reason.NOT_FOUND, by_name, local, heir, old)
