@@ -87,7 +87,7 @@ async def test_a_key_is_made_certified_and_listed(
 async def test_a_ceremony_that_ends_while_it_is_resumed_is_not_driven_again(running, committee, ceremonies):
     manager, plan = running.server.ceremonies, plan_envelope(committee)
     *_, done = [each async for each in manager.run(plan)]
-    late = manager._start(manager._open(plan).plan, plan)  # as ``resume`` does with what it has read before
+    late = manager._start(manager._open_plan(plan).plan, plan)  # as ``resume`` does with what it has read before
     assert [(each.step, each.certificate) async for each in late.follow()] == [("done", done.certificate)]
     assert all(each.calls == STEPS for each in ceremonies.values())
 
