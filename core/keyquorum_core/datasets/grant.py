@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import check_public, suite_of
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
@@ -35,7 +36,16 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.times import moment
 
-__all__ = ["GRANT_TYPE", "GRANT_TYPE_V2", "REQUEST_SKEW", "Grant", "code_digest", "no_grant", "require_usable"]
+__all__ = [
+    "GRANT_TYPE",
+    "GRANT_TYPE_V2",
+    "REQUEST_SKEW",
+    "Grant",
+    "code_digest",
+    "needs_grant",
+    "no_grant",
+    "require_usable",
+]
 
 REQUEST_SKEW: Final = 120
 """A grant has the date of its request, which can be this many seconds ahead."""
@@ -44,6 +54,14 @@ GRANT_TYPE_V2: Final = "application/vnd.keyquorum.grant.v2+json"
 _MAX_ENVELOPE: Final = 96 << 10
 _FILE_NAME: Final = replace(text(r"[^\x00-\x1f\ud800-\udfff]{1,255}"), words="file names")
 _IMAGE: Final = replace(text(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,256}"), words="names of images")
+
+
+def needs_grant(header: DataSetHeader, owner: str, identity: PublicIdentity, delegate: Delegate | None) -> bool:
+    """Whether this asker can use the data only with a grant. For data of another identity with the asker's name,
+    custodians judge whether it is inherited."""
+    about = header.description
+    # An heir has one identity for several names. A delegate of one name could open the data of the others.
+    return about.owner != owner and (about.owner_identity != identity or delegate is not None)
 
 
 def no_grant(header: DataSetHeader) -> RefusedError:

@@ -12,7 +12,7 @@ from typing import Final
 
 from keyquorum_core.cache import Cache
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.grant import Grant, require_usable
+from keyquorum_core.datasets.grant import Grant, needs_grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest, job_inputs
 from keyquorum_core.errors import Reason, RefusedError
@@ -63,9 +63,9 @@ def _read_for_owner(signed: KeyRequest, inputs: Sequence[DataInput]) -> tuple[Da
         grant = Grant.open(inputs[0].grant, header)
         # A grantee could take data home that it may use only in jobs.
         grant.require_decrypting(signed.owner, signed.owner_identity.fingerprint)
-    elif header.description.owner != signed.owner:
+    else:
         # Anyone could ask for another owner's data under its own name.
-        header.description.require_owner(signed.owner_identity)
+        _require_own_name(signed, header)
     # The request and its leaf name one data set. A coordinator could add others, or exchange it.
     _require(Reason.DIGEST, "number of data sets", expected=1, actual=len(inputs))
     _require(Reason.DIGEST, "purpose", expected=signed.purpose, actual=DATA_PURPOSE)
@@ -86,6 +86,7 @@ def _read_packed_key(signed: Manifest, given: DataInput) -> DataSetHeader:
     # Anyone could copy this header from another owner's job, and have it opened for its own program.
     header.description.require_owner(signed.owner_identity)
     if signed.delegate is not None:
+        _require_own_name(signed, header)
         # A delegate could do the same with a colleague's job. The parts open only under their own description.
         _require(Reason.DELEGATION, "signer", expected=signed.signer.fingerprint, actual=header.description.name)
     _require_labels(signed, header)
@@ -101,13 +102,20 @@ def _read_for_job(signed: Manifest, digest: str, given: DataInput) -> tuple[Data
     _require(Reason.DIGEST, "data", expected=digest, actual=header.digest)
     # The job could take the data to a region, or to hardware, that the data's owner has excluded.
     require_usable(header, signed)
-    about = header.description
-    if (about.owner == signed.owner or about.owner_identity == signed.owner_identity) and not given.grant:
+    if not given.grant and not needs_grant(header, signed.owner, signed.owner_identity, signed.delegate):
         return header, None
     grant = Grant.open(given.grant, header)
     # Anyone could use a grant that is for another owner or another program.
     grant.require_job(signed)
     return header, grant
+
+
+def _require_own_name(signed: Manifest | KeyRequest, header: DataSetHeader) -> None:
+    if needs_grant(header, signed.owner, signed.owner_identity, signed.delegate):
+        about = header.description
+        about.require_owner(signed.owner_identity)
+        message = f"a delegate of {signed.owner} needs a grant for data of {about.owner}"
+        raise RefusedError(Reason.DELEGATION, message, expected=signed.owner, actual=about.owner)
 
 
 def _require_labels(signed: Manifest | KeyRequest, header: DataSetHeader) -> None:

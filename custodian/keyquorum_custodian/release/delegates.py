@@ -21,7 +21,7 @@ from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.control import Control
 
-__all__ = ["Delegates", "require_allowed", "require_of_team"]
+__all__ = ["Delegates", "require_allowed"]
 
 _NO_ISSUERS: Final = Issuers({})
 
@@ -129,14 +129,6 @@ def require_allowed(delegation: Delegation, signed: Manifest | KeyRequest, heade
         # The key that encrypts also decrypts.
         delegation.require_action(delegations.DECRYPT)
         delegation.require_unlabelled(signed.name)
-
-
-def require_of_team(team: str, headers: list[DataSetHeader]) -> None:
-    """These headers, which come without a grant, have the team's name. Raises ``DELEGATION``."""
-    for about in (each.description for each in headers):
-        if about.owner != team:
-            message = f"a delegate of {team} needs a grant for data of {about.owner}"
-            raise RefusedError(Reason.DELEGATION, message, expected=team, actual=about.owner)
 
 
 def _require_job(delegation: Delegation, signed: Manifest, headers: list[DataSetHeader]) -> None:

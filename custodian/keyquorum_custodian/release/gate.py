@@ -65,7 +65,7 @@ from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.release.data_sets import Data, DataSets
-from keyquorum_custodian.release.delegates import Delegates, require_allowed, require_of_team
+from keyquorum_custodian.release.delegates import Delegates, require_allowed
 from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, FirstLeaf, JobStarts
 from keyquorum_custodian.release.leaf import LEAF_SKEW, check_names_recipient, check_names_request, check_size
 from keyquorum_custodian.release.leases import Lease, Leases
@@ -607,8 +607,6 @@ class Gate:
         if case.delegation is not None:
             # A workload that may submit jobs could open its team's stored data.
             require_allowed(case.delegation, case.verified.manifest, [header for header, _ in case.data.sets])
-            # An heir has one identity for several names. A delegate of one name could open the data of the others.
-            require_of_team(case.verified.manifest.owner, [header for header, grant in case.data.sets if grant is None])
 
     def _check_image(self, case: _Case) -> None:
         """The worker runs an image that the manifest and each grant allow."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.grant import Grant, needs_grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput, Parts, SameKeys, inputs_digest, job_inputs
 from keyquorum_core.datasets.review import Reviewer
@@ -74,7 +74,7 @@ class JobData:
         grants = [
             Grant.open(each.grant, header)
             for each, header in zip(inputs, parts.headers, strict=True)
-            if _needs_grant(header, each, documents.manifest)
+            if _is_under_grant(header, each, documents.manifest)
         ]
         reviewers = _reviewers(grants, parts.headers)
         if reviewers and options.egress:  # a connection would carry the data past the review
@@ -221,14 +221,12 @@ class JobData:
         return Outputs(files, "", too_large=False)
 
 
-def _needs_grant(header: DataSetHeader, given: DataInput, manifest: Manifest) -> bool:
-    """An heir's job uses the data of its name without a grant. Custodians judge that, by the same inputs."""
-    about = header.description
-    same = about.owner == manifest.owner, about.owner_identity == manifest.owner_identity
-    # An heir has one identity for several names. A member of one team could escape the limits of another's grant.
+def _is_under_grant(header: DataSetHeader, given: DataInput, manifest: Manifest) -> bool:
+    """Whether custodians can have opened the data because of a grant, so that its limits apply."""
     if given.grant:
-        return not all(same)
-    return not any(same)
+        about = header.description
+        return (about.owner, about.owner_identity) != (manifest.owner, manifest.owner_identity)
+    return needs_grant(header, manifest.owner, manifest.owner_identity, manifest.delegate)
 
 
 def _limits(grants: Sequence[Grant]) -> dict[str, int] | None:

@@ -56,7 +56,7 @@ def test_a_grant_between_an_heirs_names_cannot_be_left_out(local):
     job, given = granted_job(local, outputs={"mean": 8})
     signed = sign_manifest(job, local.committee.owner.identity)
     request = Team.logged(local, signed, local.evidence, (DataInput(given.header),), data=job.options.data_sets)
-    assert local.outcome(request) is Reason.DELEGATION
+    assert local.outcome(request) is Reason.GRANT
 
 
 def test_no_renewal_changes_the_limits(local):
@@ -67,8 +67,9 @@ def test_no_renewal_changes_the_limits(local):
     for pair in product(grants, repeat=2):
         answers = [pb.GetJobDataResponse(data=[{"header": given.header, "grant": each}]) for each in pair]
         data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(side_effect=answers))))
-        asyncio.run(data.parts(documents))
-        if pair[0] != pair[1]:
+        if pair[0]:
+            asyncio.run(data.parts(documents))
+        if pair[0] != pair[1] or not pair[0]:
             refused(Reason.GRANT, asyncio.run, data.parts(documents))
 
 

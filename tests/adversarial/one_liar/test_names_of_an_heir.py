@@ -132,7 +132,7 @@ def test_a_delegation_opens_nothing_of_another_name(own, use):
         return own.asks(own.alice, header) if use == "result" else own.runs(own.alice, sealed_key=header.encoded)
 
     own.serves(request("hospital"))
-    refused(Reason.DELEGATION, own.node.gate.release, request("ward"))
+    refused(Reason.GRANT if use == "job" else Reason.DELEGATION, own.node.gate.release, request("ward"))
 
 
 async def test_an_heirs_approval_is_shown_only_under_its_own_name(owners, dora, monkeypatch):

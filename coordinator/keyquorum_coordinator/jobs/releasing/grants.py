@@ -17,7 +17,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.grant import Grant, no_grant, require_usable
+from keyquorum_core.datasets.grant import Grant, needs_grant, no_grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
@@ -152,8 +152,7 @@ class Grants:
             stored = session.scalar(kept.filter_by(key_id=manifest.key_id, epoch=manifest.epoch).limit(1)) or stored
         header = DataSetHeader.open(stored)
         require_usable(header, manifest)
-        # A delegate needs a grant for the data of an heir's other names.
-        is_foreign = manifest.delegate is not None and header.description.owner != manifest.owner
+        is_foreign = needs_grant(header, manifest.owner, manifest.owner_identity, manifest.delegate)
         if header.description.owner_identity == manifest.owner_identity and not is_foreign:
             return pb.DataInput(header=stored)
         rows = session.scalars(select(GrantRow).filter_by(data_sha256=digest, grantee=manifest.owner))
@@ -171,6 +170,6 @@ class Grants:
                 ended.append(error)
                 continue
             return pb.DataInput(header=stored, grant=row.envelope)
-        if header.description.owner == manifest.owner:  # custodians know whether the job's owner has inherited it
+        if not is_foreign:  # custodians know whether the job's owner has inherited it
             return pb.DataInput(header=stored)
         raise [*ended, *for_other_jobs, no_grant(header)][0]
