@@ -12,7 +12,7 @@ import pytest
 
 from keyquorum.cluster.heirs import earlier_identities
 from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum_core.changes.owners import DataSetValue, OwnerValue, ServiceValue, Withdrawal
+from keyquorum_core.changes.owners import DataSetValue, ServiceValue, Withdrawal
 from keyquorum_core.changes.transfers import walk_givers
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.control import Control
@@ -29,9 +29,6 @@ DEFENCES = {
     ),
     "an heir adds no service": (
         27, ServiceValue.effect, "self.signer is not None", "False", "transfer forge_services"
-    ),
-    "a list counts under its own name": (
-        735, OwnerValue.ids_for, "owner != self.owner", "False", "forge_grants transfer remove"
     ),
     "an heir moves no grant": (
         121, DataSetValue._inherited, "else set()", "else set(before.grants)",
@@ -113,7 +110,7 @@ async def test_an_heirs_removal_spares_what_release_0_2_has_pushed_for_another_o
         for _ in range(heirs):
             await story.succeed()
         assert await story.succeeds("remove", ("giver", 1), by_name=True)
-        assert story.value("bob") is None
+        assert story.value("bob", "bob") is None
 
 
 async def test_an_heirs_push_takes_the_name_from_what_release_0_2_has_pushed_for_the_giver():

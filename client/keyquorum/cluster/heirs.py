@@ -19,6 +19,7 @@ __all__ = [
     "earlier_by_chain",
     "earlier_identities",
     "givers",
+    "inherited_identities",
     "is_own",
     "leads_to",
     "order_deletion",
@@ -77,6 +78,18 @@ async def _inheritance(changes: Reader, name: str, fingerprint: str) -> list[Ste
     return await follow_stated(walk_inheritance(name, fingerprint), partial(_meaning, changes))
 
 
+async def _has_inherited(changes: Reader, name: str, identity: PublicIdentity, heir: PublicIdentity) -> bool:
+    # An owner whose name the heir has accepted keeps its key. It could seal data or sign services as the heir.
+    steps = await _inheritance(changes, name, identity.fingerprint)
+    return any(each.heir_fingerprint == heir.fingerprint for each in steps)
+
+
+@from_one_reading
+async def inherited_identities(changes: Reader, name: str, heir: PublicIdentity) -> list[PublicIdentity]:
+    """The identities from which ``heir`` has inherited this name."""
+    return [each for each in await earlier_identities(changes, name) if await _has_inherited(changes, name, each, heir)]
+
+
 async def is_own(session: Session, identity: PublicIdentity) -> bool:
     """Whether this is the caller's identity, or one from which the caller has inherited the name that it acts for."""
     me, changes = await session.unlocked("owner"), session.changes("owner")
@@ -84,11 +97,7 @@ async def is_own(session: Session, identity: PublicIdentity) -> bool:
     inherited = session.inherited
     if identity == own or identity in inherited:
         return True
-    if changes is None:
-        return False
-    # An owner whose name the caller has accepted keeps its key. It could seal data or sign services as the caller.
-    steps = await _inheritance(changes, me.name, identity.fingerprint)
-    if all(each.heir_fingerprint != own.fingerprint for each in steps):
+    if changes is None or not await _has_inherited(changes, me.name, identity, own):
         return False
     inherited.add(identity)
     return True

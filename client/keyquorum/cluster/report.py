@@ -7,7 +7,7 @@ A command puts each of its parts into one :class:`Report`. It does not judge the
 from __future__ import annotations
 
 import logging
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from enum import IntEnum
@@ -24,6 +24,7 @@ from keyquorum_runtime.timestamps import LAST_SECOND, utc
 __all__ = [
     "Needs",
     "Part",
+    "PartsReader",
     "Report",
     "absence_outcome",
     "in_words",
@@ -80,6 +81,7 @@ class Report:
         self._needs, self._step, self._warns, self._reason = needs, step, warns, reason
         self._parts: dict[Hashable, Part] = {}
         self._unchanged: list[Confirmation] = []
+        self._entered = b""
 
     def __enter__(self) -> Self:
         return self
@@ -120,6 +122,7 @@ class Report:
         """Have a signed change entered. An error becomes its outcome, so that the command goes on with the next part.
 
         A change that holds the whole value of a ``topic`` takes the place of an earlier part about that topic."""
+        self._entered = content
         try:
             return self._add(Part(what, await changes.enter(content, restricts=restricts)), topic)
         except KeyquorumError as error:
@@ -155,6 +158,18 @@ class Report:
             else:
                 part = self._add(Part(what, statements.absence(topic)), topic)
             self._unchanged.append(part.found)
+
+    async def read(self, changes: Changes, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
+        """Read what decides which further parts the command has. If the command is going to say that it is decided,
+        this has all changes before the part that it has entered last."""
+        from keyquorum_core.changes.rules import name_of
+
+        reading = await changes.read(topics := tuple(topics), contents=contents)
+        # A stale quorum could hide a transfer, and so the identity under which a right goes on.
+        if self._entered and self.decided and not _is_unanimous(reading.statements):
+            with self.attempt():
+                reading = await changes.after(name_of(self._entered).digest).read(topics, contents=contents)
+        return reading
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
@@ -199,6 +214,22 @@ class Report:
         if part.error is not None:
             return part
         return replace(part, found=weakest(*(each.found for each in self._parts.values() if each.error is None)))
+
+
+@dataclass(frozen=True, slots=True)
+class PartsReader:
+    """:meth:`Report.read`, for functions that take a :class:`keyquorum.cluster.one_reading.Reader`."""
+
+    report: Report
+    changes: Changes
+
+    async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
+        return await self.report.read(self.changes, topics, contents=contents)
+
+
+def _is_unanimous(statements: Statements) -> bool:
+    answers = {tuple(one.newest for one in each.topics) for each in statements.valid.values()}
+    return not statements.problems and len(answers) <= 1
 
 
 def weakest(first: Confirmation, *others: Confirmation) -> Confirmation:

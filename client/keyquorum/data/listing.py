@@ -9,8 +9,8 @@ from dataclasses import replace
 from typing import Final, Self, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading, is_certain
-from keyquorum.cluster.heirs import earlier_identities, givers, is_own, steps_from
-from keyquorum.cluster.report import Needs, Report
+from keyquorum.cluster.heirs import givers, inherited_identities
+from keyquorum.cluster.report import Needs, PartsReader, Report
 from keyquorum.cluster.session import Session
 from keyquorum.data.meaning import (
     data_set_in,
@@ -32,11 +32,12 @@ from keyquorum_core.changes.owners import (
     OwnerValue,
     ServiceValue,
     Withdrawal,
+    data_set_topic,
     ended,
     granted,
     removal_id,
 )
-from keyquorum_core.changes.topics import UPGRADED, Topic
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
@@ -128,32 +129,21 @@ class Listing:
         identities = [self._owner.owner_identity]
         with report.attempt():
             # Also an earlier heir that has lost the owner's name: its value would dispute this name for good.
-            identities += await givers(self._changes, self._owner.name, self._owner.owner_identity)
+            identities += await givers(PartsReader(report, self._changes), self._owner.name, self._owner.owner_identity)
         for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
             with report.attempt():
-                reading = await self._changes.read([other.topic, UPGRADED], contents=True)
-                if await self._must_remove(other, reading):
-                    await self._update(report, other, lambda found, _: _removed(found), what, restricts=True)
-                else:
-                    newest = reading.statements.newest(other.topic).digest
-                    await report.unchanged(self._changes, other.topic, newest, what, restricts=True)
+                await self._remove_under(report, other, what)
         return len(identities) > 1
 
-    async def _must_remove(self, empty: DataSetValue, reading: Reading) -> bool:
+    async def _remove_under(self, report: Report, empty: DataSetValue, what: str) -> None:
         """A name that means nothing is removed too, because the coordinator could withhold a push."""
-        value, statements = self._value(empty, reading), reading.statements
-        if value.digest:
-            return value.owner == empty.owner
         # A member cannot sign under an inherited identity.
         if self._owner.delegate is not None:
-            return False
-        if statements.newest(empty.topic).digest or not statements.newest(UPGRADED).digest:
-            return True
-        # As another owner, the identity could have a data set of release 0.2 with this name, which the ledger lacks.
-        if empty.identity == self._owner.owner_identity:
-            return not self._session.profile.principal("owner").actor
-        steps = await steps_from(self._changes, empty.identity.fingerprint)
-        return bool(steps) and steps[0].owner == empty.owner
+            stated = (await self._changes.read([empty.topic])).statements.newest(empty.topic)
+            if not stated.means:
+                await report.unchanged(self._changes, empty.topic, stated.digest, what, restricts=True)
+                return
+        await self._update(report, empty, lambda found, _: _removed(found), what, restricts=True)
 
     async def grant(
         self, header: DataSetHeader, grant: Grant, unless: str = "", known: Sequence[Grant] = ()
@@ -162,12 +152,9 @@ class Listing:
         of those that it replaced, also among the ``known`` ones that are in no list.
 
         Raises ``STATE`` if the grant with the id ``unless`` is listed, or has ended."""
-        # Custodians would ignore the grant in a list of another name.
-        if (owner := header.description.owner) != self._owner.name:
-            message = f"data set {header.description.name} is of {owner}, not of {self._owner.name}"
-            raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=f"Act for {owner} to grant it.")
+        sent = self._data_set(header)
         if self._owner.delegate is not None:
-            raise only_the_teams_key(owner)
+            raise only_the_teams_key(sent.owner)
         new, ending = ListedGrant.of(grant), list[str]()
         marks = [ended(header.description.owner_identity, unless)] if unless else []
         latest, outdated = granted(header.description.owner_identity, header.digest, grant.to), list[str]()
@@ -196,16 +183,14 @@ class Listing:
             # In a fork without this change, custodians would take such a grant for one of release 0.2.
             if not grant.listed:
                 report.require(Needs.DECISION, "Repeat the command when the missing custodians are back.")
-            await self._update(
-                report, self._data_set(header), change, f"grant {grant.id}", [*marks, latest], adds=grant.id
-            )
+            await self._update(report, sent, change, f"grant {grant.id}", [*marks, latest], adds=grant.id)
         return report.decided, (*ending, *outdated)
 
     async def grants_to(self, data: str, to: str) -> list[ListedGrant]:
         """The grants to this owner that may not have ended, of the data set with this name or digest."""
         found = list[ListedGrant]()
         for identity in (self._owner.owner_identity, *await self._inherited()):
-            topic = Topic(DataSetValue.KIND, data, identity)
+            topic = data_set_topic(identity, self._owner.name, data)
             if SHA256_HEX.fullmatch(data):
                 # The coordinator could deny that it has this data set. The change of this mark has its name.
                 if (listing := await data_set_in(self._changes, granted(identity, data, to))) is None:
@@ -278,20 +263,22 @@ class Listing:
 
     def _data_set(self, header: DataSetHeader) -> DataSetValue:
         about = header.description
-        return DataSetValue(owner=self._owner.name, identity=about.owner_identity, name=about.name, digest="")
+        # An heir has one identity for several names. A change under this one would leave the data set as it is.
+        if about.owner != self._owner.name:
+            message = f"data set {about.name} is of {about.owner}, not of {self._owner.name}"
+            step = f"An heir acts for it with KEYQUORUM_FOR={about.owner}."
+            raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=step)
+        return DataSetValue(owner=about.owner, identity=about.owner_identity, name=about.name, digest="")
 
-    async def _inherited(self) -> list[PublicIdentity]:
-        return [
-            each
-            for each in await earlier_identities(self._changes, self._owner.name)
-            if await is_own(self._session, each)
-        ]
+    async def _inherited(self, report: Report | None = None) -> list[PublicIdentity]:
+        reader = self._changes if report is None else PartsReader(report, self._changes)
+        return await inherited_identities(reader, self._owner.name, self._owner.owner_identity)
 
     async def _inherited_for(self, report: Report) -> list[PublicIdentity]:
         """If they cannot be read, the report has that error, and the command goes on without them."""
         found = list[PublicIdentity]()
         with report.attempt():
-            found += await self._inherited()
+            found += await self._inherited(report)
         return found
 
     def _in_date(self, listed: Sequence[_Listed]) -> list[_Listed]:
@@ -342,8 +329,6 @@ class Listing:
                 if any(reading.statements.newest(each).digest for each in ends):
                     raise has_ended(what)
                 before = self._value(empty, reading)
-                if before.owner != empty.owner:
-                    before = _for_other_name(before, empty)
                 if (value := change(before, reading)) is None:
                     # The command may be repeated because the end of some grants was not confirmed.
                     if self._fork_could_keep_grants(empty, before, reading):
@@ -370,10 +355,9 @@ class Listing:
     async def _withdraw_ids(self, report: Report, ids: Iterable[str], what: str, unlisted: str = "") -> None:
         """The services with the name ``unlisted`` end too, if they are in no list."""
         ends = set(ids)
-        # The own part waits for nothing from the coordinator.
-        own = self._withdraw_under(report, self._owner.identity.public, ends, what, unlisted)
-        _, inherited = await asyncio.gather(own, self._inherited_for(report))
-        for each in inherited:
+        # This comes first, because it needs nothing from the coordinator.
+        await self._withdraw_under(report, self._owner.identity.public, ends, what, unlisted)
+        for each in await self._inherited_for(report):
             await self._withdraw_under(report, each, ends, what)
 
     async def _withdraw_under(
@@ -396,14 +380,6 @@ class Listing:
         if isinstance(value, DataSetValue):
             value = replace(value, delegate=self._owner.delegate and self._owner.delegate.without_tokens())
         return await asyncio.to_thread(value.signed, self._owner.identity, roster, now, replaces, last_moment)
-
-
-def _for_other_name(before: OwnerValue, empty: _Value) -> _Value:
-    """An heir has one topic for each name of a data set, whichever owner's name it acts under."""
-    if not isinstance(before, DataSetValue) or before.digest:
-        message = f"you already use the name {before.topic.name} as {before.owner}"
-        raise StateError(Reason.EXISTS, message, next_step="Choose another name.")
-    return empty
 
 
 def _removed(value: DataSetValue) -> DataSetValue:

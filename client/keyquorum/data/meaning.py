@@ -11,15 +11,9 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
 from keyquorum_core.changes.agreement import Stated, Statements
 from keyquorum_core.changes.delegations import sealer
-from keyquorum_core.changes.owners import (
-    DataSetValue,
-    ended,
-    removal_id,
-    replaced,
-)
+from keyquorum_core.changes.owners import DataSetValue, data_set_topic, ended, removal_id
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import UPGRADED, Topic
-from keyquorum_core.changes.transfers import heirs_name
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader, Description
@@ -71,8 +65,7 @@ async def _checked_meaning(changes: Reader, header: DataSetHeader, me: LoadedKey
     """The name's change. It means this data set, or nothing for an upload or a data set of release 0.2."""
     about = header.description
     topic, name = _topic(about), f"{about.owner}/{about.name}"
-    inherits = _heirs_mark(about)
-    statements = (await changes.read([topic, UPGRADED, inherits])).statements
+    statements = (await changes.read([topic, UPGRADED])).statements
     stated = statements.latest(topic)
     if not stated.means and not is_complete:
         return stated
@@ -86,11 +79,6 @@ async def _checked_meaning(changes: Reader, header: DataSetHeader, me: LoadedKey
     # A kept push could be from a fork, in which it has never met the push or removal that the ledger has decided.
     if stated.means != statements.newest(topic).means:
         raise _lost_push(name)
-    # An heir's own job needs no grant for the data of its other names, so custodians would not compare them.
-    is_own_identity = me.delegate is None and about.owner_identity == me.owner_identity
-    if stated.digest and (about.owner == me.name or is_own_identity) and statements.latest(inherits).digest:
-        # An heir's names share their topics. A member of one team could give the name to false data of another.
-        await _require_listed_owner(changes, about, header.digest)
     if about.owner == me.name and about.owner_identity != me.owner_identity:
         # A transfer could give the name back to a data set that another identity has replaced or removed.
         await require_undisputed(changes, about, header.digest, me.owner_identity)
@@ -101,12 +89,12 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
     """Warn of the data sets in a list whose names a quorum does not confirm."""
     if (changes := session.changes("owner")) is None:
         return
-    doubted, at_once = list[str](), MAX_ASKED // 2
-    for first in range(0, len(shown), at_once):
-        some = shown[first : first + at_once]
+    doubted = list[str]()
+    for first in range(0, len(shown), MAX_ASKED):
+        some = shown[first : first + MAX_ASKED]
         try:
-            statements = (await changes.ask({*map(_topic, some), *map(_heirs_mark, some)})).statements
-            doubted += [each.name for each in some if not await _is_confirmed(changes, statements, each)]
+            statements = (await changes.ask(map(_topic, some))).statements
+            doubted += [each.name for each in some if _meanings(statements, _topic(each)) != {each.digest}]
         except UnavailableError:  # a list must be possible while custodians are away
             doubted += [each.name for each in some]
     if doubted:
@@ -147,38 +135,13 @@ def require_same_key(value: DataSetValue, header: DataSetHeader) -> None:
         raise RefusedError(Reason.UNKNOWN_KEY, message, expected=value.key_id, actual=header.key_id, next_step=step)
 
 
-async def _is_confirmed(changes: Reader, statements: Statements, about: Description) -> bool:
-    if _meanings(statements, _topic(about)) != {about.digest}:
-        return False
-    if statements.latest(_heirs_mark(about)).digest:
-        try:
-            await _require_listed_owner(changes, about, about.digest)
-        except RefusedError:
-            return False
-    return True
-
-
-def _heirs_mark(about: Description) -> Topic:
-    return heirs_name(about.owner_identity.fingerprint)
-
-
 def _meanings(statements: Statements, topic: Topic) -> set[str]:
     """What the name means in the ledger, and in a change that custodians keep from a lost one."""
     return {statements.newest(topic).means, statements.latest(topic).means}
 
 
 def _topic(about: Description) -> Topic:
-    return Topic(DataSetValue.KIND, about.name, about.owner_identity)
-
-
-async def _require_listed_owner(changes: Reader, about: Description, digest: str) -> None:
-    """Only the owner can read the value. For a grantee, custodians compare the names."""
-    value = await data_set_in(changes, _topic(about))
-    # The coordinator could send this second question to a stale quorum, which has no value yet.
-    if value is None or (value.owner, value.digest) != (about.owner, digest):
-        message = f"the ledger does not have this data set as {about.owner}/{about.name}"
-        step = "Use the digest of the data set that you mean, and tell the coordinator's admin."
-        raise RefusedError(Reason.DIGEST, message, actual=digest, next_step=step)
+    return data_set_topic(about.owner_identity, about.owner, about.name)
 
 
 async def _require_known_signer(changes: Reader, header: DataSetHeader) -> None:
@@ -202,8 +165,7 @@ async def _require_never_listed(changes: Reader, about: Description, digest: str
             )
         return
     for other in {me.owner_identity, *await earlier_identities(changes, about.owner)} - {about.owner_identity}:
-        value = await data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
-        if (value and value.owner == about.owner) or await _may_have_removed(changes, about.name, digest, other):
+        if await _has_used_name(changes, about, digest, other):
             raise _disputed(about, digest)
 
 
@@ -211,12 +173,11 @@ async def _require_never_listed(changes: Reader, about: Description, digest: str
 async def require_undisputed(changes: Reader, about: Description, digest: str, heir: PublicIdentity) -> None:
     """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
     for other in await rivals(changes, about.owner, about.owner_identity, heir):
-        value = await data_set_in(changes, Topic(DataSetValue.KIND, about.name, other))
-        if value is not None and value.owner == about.owner:
-            if value.digest:
-                raise _disputed(about, digest)
-        elif not await _may_have_removed(changes, about.name, digest, other):
+        if not await _has_used_name(changes, about, digest, other):
             continue
+        topic = data_set_topic(other, about.owner, about.name)
+        if (await changes.read([topic])).statements.newest(topic).means:
+            raise _disputed(about, digest)
         # A removal holds until that identity, or one of its heirs, signs for this data set.
         own = await data_set_in(changes, _topic(about))
         # The coordinator could delay this question until the heir has signed a removal, or for another data set.
@@ -226,14 +187,12 @@ async def require_undisputed(changes: Reader, about: Description, digest: str, h
             raise _disputed(about, digest)
 
 
-async def _may_have_removed(changes: Reader, name: str, digest: str, other: PublicIdentity) -> bool:
-    """Whether ``other`` can have taken the name from this data set, although its present value does not show that."""
-    # An heir has one topic for all owners' names. Only the mark outlasts its next push as another owner.
-    marks = replaced(other, name), ended(other, removal_id(digest))
-    topic = Topic(DataSetValue.KIND, name, other)
-    statements = (await changes.read([topic, *marks])).statements
+async def _has_used_name(changes: Reader, about: Description, digest: str, other: PublicIdentity) -> bool:
+    """Whether ``other`` has pushed or removed this name, or has removed this data set by its digest."""
+    topics = data_set_topic(other, about.owner, about.name), ended(other, removal_id(digest))
+    statements = (await changes.read(topics)).statements
     # A continuation could leave out the push or the removal.
-    return any(map(statements.is_left_out, (topic, *marks))) or any(statements.newest(each).digest for each in marks)
+    return any(statements.is_left_out(each) or statements.newest(each).digest for each in topics)
 
 
 async def data_set_in(changes: Reader, topic: Topic) -> DataSetValue | None:

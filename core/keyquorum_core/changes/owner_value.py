@@ -105,13 +105,6 @@ class OwnerValue:
         """The grants or services that the value names."""
         return set()
 
-    def ids_for(self, owner: str) -> set[str]:
-        """The grants or services that the value allows under this owner's name."""
-        # An heir leaves the lists of other names alone, so a giver could hide its grants there.
-        if owner != self.owner:  # check
-            return set()
-        return self.ids
-
 
 @lru_cache(maxsize=64)
 def _value_of(kind: str, read: Callable[[Bulletin], OwnerValue], content: bytes) -> OwnerValue:

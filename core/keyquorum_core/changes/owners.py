@@ -53,6 +53,7 @@ __all__ = [
     "Withdrawal",
     "cipher_topic",
     "cleared",
+    "data_set_topic",
     "ended",
     "granted",
     "judge_owners",
@@ -72,6 +73,11 @@ MAX_CHANGE: Final = 1 << 20
 """The largest envelope, in bytes."""
 _ID: Final = text("[0-9a-f]{32}")
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
+
+
+def data_set_topic(identity: PublicIdentity, owner: str, name: str) -> Topic:
+    """What a data set's name means, with its grants. An heir has one for each owner's name."""
+    return Topic(DataSetValue.KIND, f"{owner}/{name}", identity)
 
 
 def service_topic(identity: PublicIdentity, owner: str, name: str) -> Topic:
@@ -123,9 +129,9 @@ def cipher_topic(identity: PublicIdentity, owner: str, key_id: str, name: str) -
     return Topic(CipherValue.KIND, f"{owner}/{key_id}/{name}", identity)
 
 
-def replaced(owner: PublicIdentity, name: str) -> Topic:
+def replaced(identity: PublicIdentity, owner: str, name: str) -> Topic:
     """The mark for a name whose data set was removed or replaced. It ends the grants that were never listed."""
-    return Topic("replaced", name, owner)
+    return Topic("replaced", f"{owner}/{name}", identity)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +183,7 @@ class DataSetValue(OwnerValue):
 
     @property
     def topic(self) -> Topic:
-        return Topic(self.KIND, self.name, self.identity)
+        return data_set_topic(self.identity, self.owner, self.name)
 
     @property
     def ids(self) -> set[str]:
@@ -187,9 +193,6 @@ class DataSetValue(OwnerValue):
         named = state.newest(self.topic)
         if self.delegate is not None:
             _storing(self, self.delegate, state).require_name(self.name)
-            # An heir has one topic for all of its names. A member of one team could take the data of another away.
-            if named is not None and self.of(named.content).owner != self.owner:
-                raise RefusedError(Reason.DELEGATION, f"the team's key has used the name {self.name} for another owner")
             # A member could have the team's next rewrap move the data to another key.
             if named is not None and named.means == self.digest != "" and self.of(named.content).key_id != self.key_id:
                 raise RefusedError(Reason.DELEGATION, "a member cannot change the key of a data set that has a name")
@@ -198,7 +201,7 @@ class DataSetValue(OwnerValue):
                 raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
         marks = dict(OwnerValue.effect(self, change, state).marks)
         if not self.digest or (named is not None and named.means != self.digest):
-            marks[replaced(self.identity, self.name)] = ""
+            marks[replaced(self.identity, self.owner, self.name)] = ""
         inherited = self._inherited(state) if self.grants else set()
         # A grantee chooses the date of its request. An early one would keep its wider grant of release 0.2 alive.
         for time, to in sorted((max(e.issued_at, change.issued_at), e.to) for e in self.grants if e not in inherited):
@@ -217,8 +220,8 @@ class DataSetValue(OwnerValue):
         if (named := state.newest(self.topic)) is None:
             return set()
         before = self.of(named.content)
-        # An heir could hide grants from a removal, under another name or digest, and then move them back.
-        return set(before.grants) if (before.owner, before.digest) == (self.owner, self.digest) else set()
+        # An heir could hide grants from a removal, under another digest, and then move them back.
+        return set(before.grants) if before.digest == self.digest else set()
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from keyquorum_core.changes.owners import (
     ListedGrant,
     ServiceValue,
     cleared,
+    data_set_topic,
     ended,
     granted,
     listed_by,
@@ -59,12 +60,12 @@ class Rights:
         if grant.runs and now < grant.issued_at:
             step = "Wait until then, and compare the clocks of its signer and the custodian."
             raise RefusedError(Reason.NOT_YET_VALID, f"{what} begins at {moment(grant.issued_at)}", next_step=step)
-        topic = Topic(DataSetValue.KIND, about.name, about.owner_identity)
+        topic = data_set_topic(about.owner_identity, about.owner, about.name)
         values = self._changes.restricting(topic)
         # The coordinator could keep a data set that its owner has removed or replaced.
         if any(each.means != header.digest for each in values):
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
-        if values and all(grant.id in DataSetValue.of(each.content).ids_for(about.owner) for each in values):
+        if values and all(grant.id in DataSetValue.of(each.content).ids for each in values):
             entry = ListedGrant.of(grant)
             # A giver could list its grant with false members, so that its heir's narrower grant would not replace it.
             if any(entry not in DataSetValue.of(each.content).grants for each in values):
@@ -75,14 +76,14 @@ class Rights:
             if any(each.means != signer.fingerprint for each in heirs):
                 step = f"Ask {about.owner} to create it again."
                 raise RefusedError(Reason.GRANT, f"{what} was listed by an heir that has not signed it", next_step=step)
-            self._require_decided(DataSetValue, topic, about.owner, grant.id, what)
+            self._require_decided(DataSetValue, topic, grant.id, what)
             return
         # The coordinator could use a grant whose change it reported as failed.
         if grant.listed:
             raise _not_listed(what, about.owner)
         self._require_not_retired(about.owner, about.owner_identity, what)
         # Pushing the same data set again must not bring back the grants that its removal has ended.
-        if self._changes.has(replaced(about.owner_identity, about.name)):
+        if self._changes.has(replaced(about.owner_identity, about.owner, about.name)):
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
         # The coordinator could choose a wider grant of release 0.2 instead of the newest one.
         later = self._changes.restricting(granted(about.owner_identity, header.digest, grant.to))
@@ -96,7 +97,7 @@ class Rights:
         signer = grant.signer or about.owner_identity
         self._require_not_revoked_by(control.holders(about.owner), grant.id, f"grant {grant.id}", about.owner)
         for rival, joined in control.rivals(about.owner, signer):
-            topic, removal = Topic(DataSetValue.KIND, about.name, rival), ended(rival, removal_id(header.digest))
+            topic, removal = data_set_topic(rival, about.owner, about.name), ended(rival, removal_id(header.digest))
             # A transfer could bring back the grants of a data set that was removed or replaced.
             self._require_unused(topic, joined, removal, f"grant {grant.id}", about.owner)
 
@@ -122,8 +123,9 @@ class Rights:
             with suppress(KeyquorumError):  # a refusal, or a change of another kind
                 value = ServiceValue.of(decided.content)
                 # Anyone could take the list's tag from a leaf. Only who knows the service has the tag of its end.
-                own_id = next((each for each in value.ids_for(owner) if ended(value.identity, each).tag == end), "")
-                if own_id and value.topic.tag == listing and control.is_retired(value.identity):
+                own_id = next((each for each in value.ids if ended(value.identity, each).tag == end), "")
+                is_its_list = service_topic(value.identity, owner, value.name).tag == listing
+                if own_id and is_its_list and control.is_retired(value.identity):
                     # The signer could be a stranger to this name, or a thief.
                     control.require_signature(owner, value.identity, revocations)
                     self.require_service_passed_on(owner, value.identity, value.name, own_id, control)
@@ -161,7 +163,7 @@ class Rights:
             # A continuation could leave a revocation out, and take a list that it has made void.
             if any(each.means != lists[0].means for each in self._changes.restricting(cleared(*named))):
                 raise _revoked(what, signed.owner)
-            self._require_decided(ServiceValue, topic, signed.owner, own_id, what)
+            self._require_decided(ServiceValue, topic, own_id, what)
             return
         # The coordinator could hide a service of release 0.2 from its owner.
         if not signed.service.listed and self._changes.has(withdrawn(*named)):
@@ -188,12 +190,10 @@ class Rights:
         marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id, listed=listed)
         return self._old.has(owner, own_id) or any(self._changes.has(each) for each in marks)
 
-    def _require_decided(
-        self, kind: type[DataSetValue | ServiceValue], topic: Topic, owner: str, own_id: str, what: str
-    ) -> None:
+    def _require_decided(self, kind: type[DataSetValue | ServiceValue], topic: Topic, own_id: str, what: str) -> None:
         decided = self._changes.decided(topic)
         # Data that left in a fork of the ledger would not come back when the fork ends.
-        if decided is None or own_id not in kind.of(decided.content).ids_for(owner):
+        if decided is None or own_id not in kind.of(decided.content).ids:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 f"too few custodians or witnesses have cosigned {what}",

@@ -84,7 +84,7 @@ def _restricts_list(tag: str, mark: InForce, in_log: InForce) -> bool:
         # These two marks end grants of release 0.2, which are in no list. Such a grant needs its data set's digest.
         if _is_time(mark):
             return lost.digest == in_log.means
-        if tag == owners.replaced(lost.identity, lost.name).tag:
+        if tag == owners.replaced(lost.identity, lost.owner, lost.name).tag:
             return True
     return any(tag == owners.ended(present.identity, each).tag for each in present.ids)
 

@@ -85,7 +85,7 @@ class _Answer:
             change = peek_bulletin(self.contents.get(digest, b""))
             # The coordinator could send a list that the ledger lacks.
             if change.digest == digest:
-                return ServiceValue.read(change).ids_for(self.manifest.owner)
+                return ServiceValue.read(change).ids
         return set()
 
     def is_stated(self, holds: Callable[[Statement], bool]) -> bool:

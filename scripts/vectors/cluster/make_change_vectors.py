@@ -133,7 +133,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
             "a removal",
             owned(removed, replaces=after),
             "ok",
-            {data.topic: "", owners.ended(ALICE, GRANT): "", owners.replaced(ALICE, "cohort"): ""},
+            {data.topic: "", owners.ended(ALICE, GRANT): "", owners.replaced(ALICE, "alice", "cohort"): ""},
         ),
         *services(),
         *approvals(),
@@ -166,7 +166,7 @@ def main() -> None:
         history, means = next_history(history, leaf), {topic.tag: value for topic, value in sets.items()}
         members = {"leaf": b64(leaf), "envelope": b64(content), "history": history, "means": means}
         vectors.append({"name": name, "expect": expect, **members})
-    tag, nonce, signer = Topic("data-set", "cohort", ALICE).tag, "00" * 16, FIRST.custodians[0].id
+    tag, nonce, signer = Topic("data-set", "alice/cohort", ALICE).tag, "00" * 16, FIRST.custodians[0].id
     stated = Statement(
         cluster_id=FIRST.digest, nonce=nonce, roster=FIRST.digest, ledger_roster=FIRST.digest, size=4, decided_size=3,
         history=NO_HISTORY, knows="", knows_decided=True, topics=(TopicState(tag, "cd" * 32, DATA),),

@@ -211,7 +211,8 @@ def _heirs_lists(data: owners.DataSetValue) -> list[_Row]:
     same = owned(replace(data, grants=(grant,)), "bob", replaces=name_of(added).digest)
     shorter = replace(data, grants=(replace(grant, not_after=NOW),))
     changed = owned(shorter, "bob", replaces=name_of(same).digest)
-    moved = owned(replace(shorter, owner="other"), "bob", replaces=name_of(changed).digest)
+    elsewhere = replace(data, owner="other")
+    moved = owned(elsewhere, "bob", replaces=name_of(changed).digest)
     marked = {data.topic: DATA, owners.listed_by(ALICE, grant.id): BOB.fingerprint}
     empty = owners.ServiceValue(owner="alice", identity=ALICE, signer=BOB, name="model")
     service = replace(empty, services=(owners.ListedService("cd" * 16, NOW + 60),))
@@ -220,7 +221,8 @@ def _heirs_lists(data: owners.DataSetValue) -> list[_Row]:
         ("the heir adds a grant", added, "ok", marked | {owners.granted(ALICE, DATA, "carol"): str(NOW)}),
         ("the heir keeps a grant", same, "ok", {data.topic: DATA}),
         ("the heir changes a grant's entry", changed, "ok", marked),
-        ("the heir moves a grant to another owner's name", moved, "ok", marked),
+        ("the heir replaces the list under another owner's name", moved, "ROLLBACK", {}),
+        ("another owner's name has its own topic", owned(elsewhere, "bob"), "ok", {elsewhere.topic: DATA}),
         ("the heir adds a service of the retired identity", owned(service, "bob"), "UNKNOWN_OWNER", {}),
         ("the heir adds no service", owned(empty, "bob"), "ok", {empty.topic: ""}),
     ]

@@ -61,7 +61,7 @@ class Coordinator:
         return made
 
     def header(self, digest):
-        about = SimpleNamespace(name="cohort", owner_identity=self.who["identity"])
+        about = SimpleNamespace(owner="alice", name="cohort", owner_identity=self.who["identity"])
         return SimpleNamespace(digest=digest, description=about, key_id="demo", signer=None)
 
     def name(self, digest, owner=None):
@@ -297,8 +297,11 @@ def test_an_update_warns_if_a_custodian_lacks_the_end_of_an_unlisted_version(coo
 
 
 @pytest.mark.parametrize("third", ["answers", "is away", "is ahead"])
-def test_a_removal_proves_that_another_identity_has_nothing_to_remove(coordinator, monkeypatch, caplog, third):
+def test_a_members_removal_proves_that_another_identity_lacks_the_name(coordinator, monkeypatch, caplog, third):
     committee, listing, earlier = coordinator.committee, coordinator.listing(), Identity.generate()
+    # A member signs nothing under another identity. The ledger has no team here, so the owner signs its own part.
+    listing._sign, listing._owner = coordinator.listing()._sign, Mock(owner_identity=coordinator.who["identity"])
+    listing._owner.name = "alice"
     monkeypatch.setattr("keyquorum.data.listing.givers", AsyncMock(return_value=[earlier.public]))
     (other, *stale), hidden = coordinator.names, DataSetValue(**coordinator.who, name="hidden", digest=SECOND)
     if third == "is ahead":

@@ -59,7 +59,7 @@ def test_a_name_of_a_fork_comes_with_a_warning(own, monkeypatch, caplog, command
     if command != "list with two":
         liar.names = list(committee.ids)
     session = liar.session(own.hospital)
-    held = committee.nodes["ch-1"].changes.newest(Topic("data-set", "new", own.hospital.identity.public))
+    held = committee.nodes["ch-1"].changes.newest(Topic("data-set", "hospital/new", own.hospital.identity.public))
     if command == "removed":
         with pytest.raises(KeyquorumError, match="was removed"):
             run(require_meant(session, header))

@@ -142,7 +142,7 @@ def test_a_data_sets_name_comes_with_a_warning(own, caplog):
     fork(committee, liar)
     run(liar.listing(own.hospital).name(header := own.sealed(name="new")))
     run(require_meant(liar.session(own.hospital), header))
-    assert "may never take effect (data-set new)" in caplog.text
+    assert "may never take effect (data-set hospital/new)" in caplog.text
 
 
 def test_a_transfer_waits_until_the_revocation_of_its_heir_is_certain(tmp_path):

@@ -90,7 +90,7 @@ def test_a_push_ends_the_grants_of_a_chain_that_every_custodian_knows(local):
     local.transfer()
     quorums = second_chain(local, replace(local.hospital, identity=Identity.generate()))
     new = local.sealed(local.heir, name="scans")
-    asyncio.run(asyncio.run(Listing.of(quorums.session(local.heir, new))).name(new))
+    refused(Reason.NO_QUORUM, asyncio.run, asyncio.run(Listing.of(quorums.session(local.heir, new))).name(new))
     vouch(local.committee, keys=["w1"])
     local.passes(0)
     assert local.uses(grant, local.recoverable) is Reason.REVOKED

@@ -123,7 +123,7 @@ def test_a_forks_transfer_lets_no_operators_take_a_present_owners_name(c, earlie
 @pytest.mark.parametrize("shown", [FIRST, SECOND], ids=["kept", "decided"])
 def test_a_list_warns_of_a_name_that_a_fork_disputes(c, caplog, shown):
     decide_beside_a_fork(c, push(c, SECOND), push(c, FIRST))
-    about = SimpleNamespace(name="cohort", owner_identity=c.owner.identity.public, digest=shown)
+    about = SimpleNamespace(owner="alice", name="cohort", owner_identity=c.owner.identity.public, digest=shown)
     asyncio.run(warn_of_other_meanings(session_of(c), [about]))
     assert "what these names mean: cohort" in caplog.text
 

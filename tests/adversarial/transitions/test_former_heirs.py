@@ -244,7 +244,7 @@ def test_no_grant_hides_from_the_heir_in_a_list_of_another_name(scene, command):
     own = scene.sealed(scene.heir)
     listing = asyncio.run(ServiceListing.of(session_of(scene, scene.heir, own)))
     asyncio.run(listing.name(own) if command == "push" else listing.remove(own, by_name=True))
-    assert scene.uses(grant) is Reason.GRANT
+    assert scene.uses(grant) is Reason.REVOKED
 
 
 def test_an_heir_lists_no_grant_under_another_of_its_names(scene):

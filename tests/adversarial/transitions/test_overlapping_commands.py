@@ -101,7 +101,7 @@ async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypa
         return await honest(*given)
 
     async def push(sealer, digest):
-        about = SimpleNamespace(name="cohort", owner_identity=model.public(sealer))
+        about = SimpleNamespace(owner="hospital", name="cohort", owner_identity=model.public(sealer))
         try:
             await model.Client(cluster, "bob").listing.name(
                 SimpleNamespace(digest=digest, description=about, key_id="demo")
@@ -111,7 +111,8 @@ async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypa
 
     def meanings():
         return {
-            cluster.newest(Topic(DataSetValue.KIND, "cohort", model.public(each))).means for each in ("giver", "bob")
+            cluster.newest(Topic(DataSetValue.KIND, "hospital/cohort", model.public(each))).means
+            for each in ("giver", "bob")
         }
 
     with monkeypatch.context() as delaying:

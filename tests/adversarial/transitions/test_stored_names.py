@@ -179,7 +179,7 @@ async def test_an_heir_removes_a_name_that_is_also_used_for_another_owner(owners
     if used_by == "the heir":
         other = await names(owners, owners.alice, "bob", "b" * 64)
     monkeypatch.setenv("KEYQUORUM_FOR", "dora")
-    about = SimpleNamespace(name="scans", owner_identity=dora.identity.public)
+    about = SimpleNamespace(owner="dora", name="scans", owner_identity=dora.identity.public)
     async with connect(owners.scene) as client:
         listing = await Listing.of(client._session)
         await listing.remove(SimpleNamespace(description=about, digest="a" * 64), by_name=True)

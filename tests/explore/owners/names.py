@@ -9,8 +9,7 @@ from contextlib import closing, suppress
 from itertools import count
 
 from keyquorum.data.meaning import require_meant
-from keyquorum_core.changes.owners import DataSetValue, ended, open_owners, removal_id, replaced
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.owners import DataSetValue, data_set_topic, ended, open_owners, removal_id, replaced
 from keyquorum_core.errors import KeyquorumError
 from tests.explore.owners.cluster import NAME, OWN_NAMES, Client, Cluster, public
 from tests.explore.owners.search import header_of
@@ -91,13 +90,13 @@ class Story:
                 found.add(each)
         return found
 
-    def value(self, who: str) -> DataSetValue | None:
-        digest = self.cluster.newest(Topic(DataSetValue.KIND, "cohort", public(who))).digest
+    def value(self, who: str, owner: str = NAME) -> DataSetValue | None:
+        digest = self.cluster.newest(data_set_topic(public(who), owner, "cohort")).digest
         return DataSetValue.of(self.cluster.contents[digest]) if digest else None
 
     def state(self) -> tuple:
         newest = self.cluster.newest
-        marks = [replaced(public(who), "cohort") for who in OWN_NAMES]
+        marks = [replaced(public(who), NAME, "cohort") for who in OWN_NAMES]
         marks += [ended(public(who), removal_id(header_of(*each).digest)) for who in OWN_NAMES for each in _DATA[:2]]
         withheld = map(open_owners, self.cluster.withheld)
         return (

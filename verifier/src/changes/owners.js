@@ -66,7 +66,8 @@ function dataSet(change, state) {
   });
   const shape = { name: is.keyId, digest: is.orEmpty(is.digest), grants: is.list(grant, 0, 1024) };
   const { body, owner, signer } = ownerOf(change, state, shape, { delegable: true, more: { key_id: is.keyId } });
-  const before = state.get("data-set", body.name, owner);
+  const topic = `${body.owner}/${body.name}`;
+  const before = state.get("data-set", topic, owner);
   if (body.delegate) {
     const allowed = delegation(state, body, owner);
     checkStorer(state, allowed, signer, owner);
@@ -74,14 +75,13 @@ function dataSet(change, state) {
     const listed = before?.means === body.digest ? before.kept.grants : [];
     const repeats = added(listed, body.grants).length === 0 && added(body.grants, listed).length === 0;
     need(body.grants.length === 0 || repeats, "DELEGATION", "a delegate cannot grant");
-    need(!before || before.kept.owner === body.owner, "DELEGATION", "the name was used for another owner");
     const stays = body.digest !== "" && before?.means === body.digest;
     need(!stays || before.kept.keyId === body.key_id, "DELEGATION", "a delegate cannot change the key");
   }
-  const kept = { owner: body.owner, grants: body.grants, keyId: body.key_id };
+  const kept = { grants: body.grants, keyId: body.key_id };
   const ended = dropped(before?.kept.grants, body.grants, owner);
-  const marks = [mark("data-set", body.name, owner, body.digest, kept), ...ended];
-  const inherited = before?.kept.owner === body.owner && before.means === body.digest ? before.kept.grants : [];
+  const marks = [mark("data-set", topic, owner, body.digest, kept), ...ended];
+  const inherited = before?.means === body.digest ? before.kept.grants : [];
   for (const { to, issued_at } of added(inherited, body.grants).toSorted((a, b) => a.issued_at - b.issued_at)) {
     const time = Math.max(issued_at, change.issued_at);
     const name = `${body.digest}/${to}`;
@@ -90,7 +90,7 @@ function dataSet(change, state) {
   if (body.signer) {
     for (const each of added(inherited, body.grants)) marks.push(mark("listed-by", each.id, owner, signer.fingerprint));
   }
-  if (body.digest === "" || (before && before.means !== body.digest)) marks.push(mark("replaced", body.name, owner));
+  if (body.digest === "" || (before && before.means !== body.digest)) marks.push(mark("replaced", topic, owner));
   return { marks };
 }
 

@@ -41,7 +41,7 @@ def _replace(me: Person) -> None:
 
 
 def _data_set(me: Person) -> DataSetValue | None:
-    content = me.stage.newest(Topic(DataSetValue.KIND, me.name, me.identity))
+    content = me.stage.newest(Topic(DataSetValue.KIND, f"{me.owner}/{me.name}", me.identity))
     return DataSetValue.of(content) if content else None
 
 
