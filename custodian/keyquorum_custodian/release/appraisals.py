@@ -64,6 +64,7 @@ class Appraisals:
         self._digests: tuple[str, ...] = ()
         self._context = b""
         self._kept: Cache[bytes, Appraisal] = Cache(_CAPACITY)
+        self._compared: Cache[bytes, bytes] = Cache(_CAPACITY)
         self._unsaved: dict[bytes, Appraisal] = {}
 
     def appraise(self, document: bytes, digest: bytes, required_types: Collection[str], now: int) -> Appraisal:
@@ -95,12 +96,8 @@ class Appraisals:
             for value, machine in zip_longest(values, machines):
                 following = judge(value.value if value else reference, machine.value if machine else inventory)
                 kept = _common(kept, following)
-            if self._collateral is not None and (bundle := self._collateral.bundle) is not None:
-                # A host could leave out the vendor's list that revokes its chip.
-                check_against(bundle, document, reference, now)
-                for each in values:
-                    # With older collateral, a host could go on using an exception that the operators have ended.
-                    check_against(bundle, document, each.value, now)
+            self._compared.pop(digest, None)
+            self._compare_with_collateral(document, digest, now)
             self._tpms.remember(kept.tpm_states)
             self._unsaved[digest] = kept
             self._kept[digest] = kept
@@ -110,7 +107,21 @@ class Appraisals:
             self._kept[digest] = kept
             # Evidence that was accepted for one job could lack a type that this job requires.
             kept.require_types(required_types)
+            # The coordinator could send evidence again that was accepted before its vendor revoked the chip.
+            self._compare_with_collateral(document, digest, now)
         return kept
+
+    def _compare_with_collateral(self, document: bytes, digest: bytes, now: int) -> None:
+        """Once for each bundle."""
+        own = self._collateral
+        if own is None or (bundle := own.bundle) is None or self._compared.get(digest) == own.digest:
+            return
+        # A host could leave out the vendor's list that revokes its chip.
+        check_against(bundle, document, self._bulletins.get(REFERENCE_VALUES).value, now)
+        for each in self._bulletins.upcoming(REFERENCE_VALUES):
+            # With older collateral, a host could go on using an exception that the operators have ended.
+            check_against(bundle, document, each.value, now)
+        self._compared[digest] = own.digest
 
     def flush(self, now: int) -> None:
         """Write new appraisals to the keystore. Raises ``STORAGE``; the next call then tries again."""

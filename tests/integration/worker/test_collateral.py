@@ -312,7 +312,8 @@ def test_nor_behind_an_exception_that_waiting_reference_values_have_ended(scene)
         get=lambda kind: Mock(value=accepted[kind.name]), upcoming=lambda kind: waiting.get(kind.name, ()), digest=str
     )
     windows, keystore = Mock(current_nonces=lambda: {WINDOW: NONCE}), Mock(appraisal=lambda *_: None)
-    appraisals = Appraisals(bulletins, "ch-1", windows, keystore, Mock(), (), Mock(bundle=scene.bundle(CUSTODIANS)))
+    kept = Mock(bundle=scene.bundle(CUSTODIANS), digest=bytes(32))
+    appraisals = Appraisals(bulletins, "ch-1", windows, keystore, Mock(), (), kept)
     appraisals.appraise(old, b"", ["tdx"], int(scene.now))
     waiting["reference-values"] = [Mock(value=scene.reference, digest=scene.reference.digest)]
     with pytest.raises(KeyquorumError) as caught:

@@ -79,10 +79,29 @@ class Round:
                         item = EvidenceItem(each.type, each.evidence, tuple(each.endorsements))
                         names += gather[vendor](item)
                 self._bundle(audience_of(path.stem), {name: self.files[name] for name in names if name in self.files})
-        self._bundle(CUSTODIANS, {name: data for name, data in self.files.items() if _can_refuse(name, data)})
+        needed = {name: data for name, data in self.files.items() if _can_refuse(name, data)}
+        # A revoked machine must not escape by reporting other hardware, or because the coordinator hides it.
+        unasked = self._unasked_lists()
+        self._bundle(CUSTODIANS, unasked | needed)
+        used = self.files.keys() | unasked.keys()
         for path in self._folder.files.iterdir():
-            if NAME.fullmatch(path.name) and path.name not in self.files and self._age(path) > 60 * _DAY:
+            if NAME.fullmatch(path.name) and path.name not in used and self._age(path) > 60 * _DAY:
                 path.unlink()
+
+    def _unasked_lists(self) -> dict[str, bytes]:
+        """The stored files for custodians that have not expired, and that no worker needs in this round.
+
+        They do not come from the last bundle, which cannot be opened once its appointment has ended.
+        """
+        found = {}
+        for path in self._folder.files.iterdir():
+            if path.name in self.files:
+                continue
+            with suppress(KeyquorumError):
+                data = read_bytes(path, path.name)
+                if self._clock() <= span_of(path.name, data).expires_at and _can_refuse(path.name, data):
+                    found[path.name] = data
+        return found
 
     def _age(self, path: Path) -> float:
         return self._clock() - path.stat().st_mtime
@@ -173,11 +192,6 @@ class Round:
         path, version = self._folder.bundles / f"{audience.replace(':', '.')}.json", int(self._clock())
         with suppress(KeyquorumError):
             old = open_bundle(read_bytes(path, "a bundle"), self._by, version)
-            if audience == CUSTODIANS:  # a revoked machine must not escape by reporting other hardware
-                files = {
-                    **{name: data for name, data in old.current(version).items() if name not in self.files},
-                    **files,
-                }
             same_signer = old.appointment == peek_bulletin(self._folder.appointment).digest
             if same_signer and old.files == files and version - old.rank[1] < _DAY:
                 return

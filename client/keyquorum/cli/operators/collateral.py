@@ -123,7 +123,7 @@ def deliver(folder: FolderArgument, profile: output.ProfileOption = None, as_jso
     if as_json:
         output.emit({"delivered": count, "problems": refused})
     else:
-        output.line(f"collateral files delivered: {count}")
+        output.line(f"collateral files delivered: {count} (the coordinator's word)")
         for name, problem in refused.items():
             output.note(f"{name}: {problem}")
     raise typer.Exit(bool(refused))

@@ -1,0 +1,109 @@
+"""Neither a host nor the coordinator can make a custodian overlook a vendor's revocation."""
+
+import hashlib
+import json
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from keyquorum_core.attestation.evidence import EvidenceDocument
+from keyquorum_core.attestation.inventory import Inventory
+from keyquorum_core.collateral.bundle import CUSTODIANS
+from keyquorum_core.collateral.objections import check_against
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.bulletin import Bulletin
+from keyquorum_custodian.release.appraisals import Appraisals
+from keyquorum_custodian.trust.collateral import KeptCollateral
+from tests.integration.worker.test_collateral import BY, NEWS, NONCE, OPERATOR, SIGNER, WINDOW, scene
+from tests.support.vendors import composite, intel_vendor
+from tests.support.vendors.vendor_services import DAY, appoint
+
+__all__ = ["scene"]
+NOW = composite.NOW
+
+
+class Custodian:
+    """A custodian's real appraisals and collateral, with stand-ins for its keystore and documents."""
+
+    def __init__(self, scene):
+        inventory = Inventory.read(Bulletin("demo", "inventory", 1, 0, 1, composite.inventory_body()))
+        accepted = {"reference-values": scene.reference, "inventory": inventory}
+        bulletins = Mock(get=lambda kind: Mock(value=accepted[kind.name]), upcoming=lambda kind: (), digest=str)
+        windows, keystore = Mock(current_nonces=lambda: {WINDOW: NONCE}), Mock(appraisal=lambda *_: None)
+        self.scene, self.kept = scene, KeptCollateral(scene.path / "kept.json", BY, bulletins, scene.clock)
+        self.appraisals = Appraisals(bulletins, "ch-1", windows, keystore, Mock(), (), self.kept)
+
+    def refresh(self):
+        assert self.scene.refresh(force=True).problems == {}
+        self.kept.take(self.scene.envelope(CUSTODIANS))
+
+    def appraise(self, shown):
+        return self.appraisals.appraise(shown, hashlib.sha256(shown).digest(), ["tdx"], int(self.scene.now))
+
+
+def intel_lists(pck_age):
+    vendor, crl = intel_vendor.intel_vendor(), intel_vendor.crl
+    return {
+        "root": crl("Test SGX Root CA", vendor.root_key, NOW - 2 * DAY, NOW + 363 * DAY),
+        "pck": crl("Test PCK CA", vendor.ca_key, NOW - pck_age, NOW - pck_age + 30 * DAY),
+        "forged": crl("Another CA", intel_vendor.new_key(), NOW, NOW + DAY),
+    }
+
+
+def with_lists(scene, root_ca_crl, pck_crl):
+    *others, item = EvidenceDocument.parse(scene.endorsed(scene.bare)).items
+    members = json.loads(item.endorsements[0]) | {"root_ca_crl": root_ca_crl.hex(), "pck_crl": pck_crl.hex()}
+    item = replace(item, endorsements=(json.dumps(members).encode(),))
+    return replace(scene.document, items=(*others, item)).to_bytes()
+
+
+@pytest.mark.parametrize("news", ["intel key", "intel level"])
+@pytest.mark.parametrize("order", ["root pck", "pck root", "root forged", "root root", "pck pck", "forged pck"])
+def test_a_host_cannot_hide_intels_revocation_with_lists_in_other_places(scene, news, order):
+    custodian, lists = Custodian(scene), intel_lists(DAY)
+    scene.services.answers["/intel_root_crl"] = lists["root"], {}
+    custodian.refresh()
+    shown = with_lists(scene, *map(lists.get, order.split()))
+    NEWS[news][0](scene.services)
+    scene.services.answers["/intel_root_crl"] = lists["root"], {}
+    custodian.refresh()
+    with pytest.raises(KeyquorumError, match=NEWS[news][1] if order == "root pck" else "CHAIN"):
+        custodian.appraise(shown)
+
+
+def test_nor_escape_the_age_limit(scene):
+    scene.refresh()
+    section = replace(scene.reference.section("tdx"), max_collateral_age=7 * DAY)
+    scene.reference = replace(scene.reference, sections={**scene.reference.sections, "tdx": section})
+    lists = intel_lists(25 * DAY)
+    with pytest.raises(KeyquorumError, match="STALE"):
+        scene.appraise(with_lists(scene, lists["root"], lists["pck"]))
+    with pytest.raises(KeyquorumError, match="CHAIN"):
+        scene.appraise(with_lists(scene, lists["pck"], lists["root"]))
+
+
+@pytest.mark.parametrize("news", NEWS)
+def test_accepted_evidence_does_not_outlast_a_revocation(scene, news):
+    custodian = Custodian(scene)
+    custodian.refresh()
+    custodian.appraise(shown := scene.endorsed(scene.bare))
+    publish, reason = NEWS[news]
+    publish(scene.services)
+    custodian.refresh()
+    with pytest.raises(KeyquorumError, match=reason):
+        custodian.appraise(shown)
+
+
+@pytest.mark.parametrize("news", NEWS)
+def test_a_hidden_machines_revocation_outlasts_the_appointment(scene, news):
+    custodian, (publish, reason) = Custodian(scene), NEWS[news]
+    scene.appointment = appoint(SIGNER, [OPERATOR], NOW - 365 * DAY + 3600)
+    publish(scene.services)
+    custodian.refresh()
+    scene.sleep(7200)
+    scene.appointment = appoint(SIGNER, [OPERATOR], int(scene.now), version=2)
+    scene.needs()
+    custodian.refresh()
+    with pytest.raises(KeyquorumError, match=reason):
+        check_against(custodian.kept.bundle, scene.document.to_bytes(), scene.reference, int(scene.now))
