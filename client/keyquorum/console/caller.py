@@ -17,6 +17,7 @@ from keyquorum.cluster.profile import load_profile
 from keyquorum.cluster.progress import silent
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.roster import require_in_date
 from keyquorum_runtime.joining.memory import JoiningStore
 
 __all__ = ["Caller", "ConsoleClient"]
@@ -67,6 +68,10 @@ class Caller:
             with suppress(KeyquorumError):  # the pinned roster stays in use
                 await asyncio.to_thread(catch_up, self.path)
         profile = await asyncio.to_thread(load_profile, self.path)
+        # A read-only file keeps its roster. The coordinator could hide the later ones, and answer as its quorum.
+        if self._clients and profile.roster.digest in self._clients[-1].profile.earlier:
+            profile = self._clients[-1].profile
+            require_in_date(profile.roster, max(int(time.time()), profile.roster.issued_at))
         if not self._clients or self._clients[-1].profile.roster.digest != profile.roster.digest:
             self._clients.append(ConsoleClient(profile, passphrase=self.passphrase))
         return self._clients[-1]

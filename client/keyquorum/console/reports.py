@@ -23,7 +23,7 @@ from keyquorum.admin.audit.report import Counted, Report, count, make_report
 from keyquorum.admin.operators import drill_page
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.cluster.arguments import seconds, wrong
-from keyquorum.cluster.ledger.trust import of_profile, open_source
+from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.console.background import Work
 from keyquorum.console.caller import Caller
@@ -133,7 +133,7 @@ class Reports:
         with suppress(KeyquorumError):  # the ledger can be read without the coordinator
             status = await (await self._caller.client()).status(patient=False)
             canaries = status.canaries
-        who = await asyncio.to_thread(of_profile, self._caller.path)
+        who = of_roster((await self._caller.client()).profile.roster)
         source = open_source(who, self._log, ca=self._ca)
         try:
             return await read(source, who, canaries=canaries, progress=progress)

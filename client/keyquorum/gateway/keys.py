@@ -88,15 +88,16 @@ class Keyring:
             logger().info("configuration read", keys=len(self.keys), callers=len(self.config.callers))
         self._metrics.config_refused.set(self.problem is not None)
 
-    async def check_due(self) -> None:
-        """Check the keys whose time has come."""
+    async def check_due(self, wanted: Callable[[str], bool] = lambda name: True) -> None:
+        """Check the keys whose time has come, if their names are ``wanted``."""
         turns = asyncio.Semaphore(_AT_ONCE)
 
         async def check(key: ServedKey) -> None:
             async with turns:
                 await self._check(key)
 
-        await asyncio.gather(*(check(each) for each in self.keys.values() if each.check_at <= time.monotonic()))
+        due = [each for each in self.keys.values() if each.check_at <= time.monotonic()]
+        await asyncio.gather(*(check(each) for each in due if wanted(each.name)))
 
     def _read(self) -> bytes:
         return read_bytes(self._path, "the gateway's configuration", MAX_CONFIG)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
@@ -78,8 +78,16 @@ async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[s
             addresses["kubernetes"] = f"unix://{options.kubernetes_socket}"
         # Two tasks, so that a slow check does not delay the removal of a caller.
         stack.push_async_callback(_end, asyncio.create_task(_follow_file(keyring)))
-        await keyring.check_due()
-        stack.push_async_callback(_end, asyncio.create_task(_check_keys(keyring)))
+
+        async def keep_checking(wanted: Callable[[str], bool]) -> None:
+            await keyring.check_due(wanted)
+            stack.push_async_callback(_end, asyncio.create_task(_check_keys(keyring, wanted)))
+
+        # The coordinator could delay the checks of other keys, so that Kubernetes misses a rotation or a revocation.
+        await asyncio.gather(
+            keep_checking(lambda name: name == options.kubernetes_key),
+            keep_checking(lambda name: name != options.kubernetes_key),
+        )
         yield addresses
 
 
@@ -89,10 +97,10 @@ async def _follow_file(keyring: Keyring) -> None:
         keyring.reload()
 
 
-async def _check_keys(keyring: Keyring) -> None:
+async def _check_keys(keyring: Keyring, wanted: Callable[[str], bool]) -> None:
     while True:
         await asyncio.sleep(1)
-        await keyring.check_due()
+        await keyring.check_due(wanted)
 
 
 async def _end(task: asyncio.Task[None]) -> None:

@@ -45,7 +45,6 @@ async def canaries_of_the_audit(scene, monkeypatch, tmp_path):
     monkeypatch.setattr(reports, "open_source", Mock(return_value=AsyncMock()))  # no leaf is read
     async with connect(scene) as client:
         user, read = caller(client), AsyncMock()
-        user.path = scene.committee.folder / "profile.toml"
         await reports.Reports(user, tmp_path, None, None)._on_ledger(read, Mock())
     return list(read.call_args.kwargs["canaries"])
 

@@ -11,7 +11,7 @@ import pytest
 import keyquorum
 from keyquorum.cli import run
 from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.ledger.trust import _auditor, open_source
+from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_local.cluster import Cluster
@@ -93,7 +93,7 @@ def test_a_refusal_ends_the_wait_with_its_reason(people):
 
 def test_the_public_ledger_shows_a_request_and_its_approval_but_not_the_reason(people):
     alice, asking, hospital, pool = people
-    auditor = _auditor(alice.profile.roster)
+    auditor = of_roster(alice.profile.roster)
 
     async def read():
         source, found = open_source(auditor, None, ca=None), []

@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from keyquorum.cluster.ledger.decision import RECENT, look_for_decision
-from keyquorum.cluster.ledger.trust import _auditor, open_source
+from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.ledger.verification import CONTINUED, verify_log
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import DECISION_AGE
@@ -81,7 +81,7 @@ async def _scan(
                 continue
             see(index, leaf)
 
-    auditor = _auditor(roster)
+    auditor = of_roster(roster)
     source = open_source(auditor, log, ca=ca)
     try:
         verified = await verify_log(source, auditor.trust, leaves=look)

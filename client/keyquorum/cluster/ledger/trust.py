@@ -16,7 +16,7 @@ from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.operators.roster import Roster, open_roster, parse_operators
 from keyquorum_runtime.disk.files import local_folder, read_bytes
 
-__all__ = ["Auditor", "of_profile", "of_roster_files", "open_source"]
+__all__ = ["Auditor", "of_profile", "of_roster", "of_roster_files", "open_source"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ def of_profile(path: Path, *, at: int | None = None) -> Auditor:
 
     Raises the errors of :func:`load_profile`, and :class:`StateError` if the roster names no ledger.
     """
-    return _auditor(load_profile(path, now=at).roster)
+    return of_roster(load_profile(path, now=at).roster)
 
 
 def of_roster_files(roster: Path, operators: Path, *, sha256: str | None = None, at: int | None = None) -> Auditor:
@@ -54,10 +54,11 @@ def of_roster_files(roster: Path, operators: Path, *, sha256: str | None = None,
         raise RefusedError(
             Reason.ROSTER, "the roster does not have the expected SHA-256", expected=sha256, actual=opened.digest
         )
-    return _auditor(opened)
+    return of_roster(opened)
 
 
-def _auditor(roster: Roster) -> Auditor:
+def of_roster(roster: Roster) -> Auditor:
+    """Trust a roster that the caller has verified. Raises :class:`StateError` if it names no ledger."""
     trust = roster.log_trust()
     if trust is None:
         raise StateError(
