@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -24,8 +23,10 @@ if TYPE_CHECKING:
     from keyquorum_core.attestation.services import Service
     from keyquorum_core.operators.roster import Roster
 
-__all__ = ["AUTOMATIC", "CONFIG_NAME", "CustodianConfig", "load_config", "parse_config", "render_config"]
+__all__ = ["AUTOMATIC", "CONFIG_NAME", "REQUESTS", "CustodianConfig", "load_config", "parse_config", "render_config"]
 
+REQUESTS = "requests"
+"""A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""
 CONFIG_NAME = "custodian.toml"
 _MAX_CONNECT_TO = 16
 AUTOMATIC = ("generate", "rotate", "repair", "retire")
@@ -183,24 +184,23 @@ def _services(fields: Fields) -> tuple[Service, ...]:
 
 
 def render_config(config: CustodianConfig) -> str:
-    """The text of custodian.toml for this configuration. Names and addresses are already checked, so they need no
-    escaping."""
+    """The text of custodian.toml for this configuration."""
     connect_to = f"connect_to = {json.dumps(config.connect_to)}\n" if config.connect_to else ""
     return (
         "# A keyquorum custodian. Every member is described in docs/reference/configuration.md.\n"
-        f'id = "{config.id}"\n'
-        f'jurisdiction = "{config.jurisdiction}"\n'
-        f'cluster = "{config.cluster}"\n'
-        f'listen = "{config.listen}"\n{connect_to}'
-        f'admin_listen = "{config.admin_listen}"\n'
-        f'metrics_listen = "{config.metrics_listen}"\n'
-        f'witness_listen = "{config.witness_listen}"\n'
-        f'roster = "{config.roster}"\n'
-        f'operators = "{config.operators}"\n'
-        f'owners = "{config.owners}"\n'
-        f'bulletins = "{config.bulletins}"\n'
-        f'policy_signers = "{config.policy_signers}"\n'
-        f'rosters = "{config.rosters}"\n'
+        f"id = {_toml(config.id)}\n"
+        f"jurisdiction = {_toml(config.jurisdiction)}\n"
+        f"cluster = {_toml(config.cluster)}\n"
+        f"listen = {_toml(config.listen)}\n{connect_to}"
+        f"admin_listen = {_toml(config.admin_listen)}\n"
+        f"metrics_listen = {_toml(config.metrics_listen)}\n"
+        f"witness_listen = {_toml(config.witness_listen)}\n"
+        f"roster = {_toml(config.roster)}\n"
+        f"operators = {_toml(config.operators)}\n"
+        f"owners = {_toml(config.owners)}\n"
+        f"bulletins = {_toml(config.bulletins)}\n"
+        f"policy_signers = {_toml(config.policy_signers)}\n"
+        f"rosters = {_toml(config.rosters)}\n"
         f"bulletin_threshold = {config.bulletin_threshold}\n"
         f"auto_approve = [{', '.join(json.dumps(kind) for kind in config.auto_approve)}]\n"
         f"releases_per_owner_per_hour = {config.releases_per_owner_per_hour}\n"
@@ -208,12 +208,16 @@ def render_config(config: CustodianConfig) -> str:
         f"max_decision_age = {config.max_decision_age}\n"
         f"waiting_period = {config.waiting_period}\n"
         f"shutdown_grace = {config.shutdown_grace}\n"
-        f'pkcs11_module = "{check_module(config.pkcs11_module)}"\n'
+        f"pkcs11_module = {_toml(check_module(config.pkcs11_module))}\n"
     ) + "".join(map(_render_service, config.attestation_services))
 
 
+def _toml(value: object) -> str:
+    """These values look the same in JSON and TOML. A name from a backup could otherwise add lines."""
+    return json.dumps(value, ensure_ascii=False)
+
+
 def _render_service(service: Service) -> str:
-    toml = partial(json.dumps, ensure_ascii=False)  # these values look the same in JSON and TOML
-    lines = [f"{name} = {toml(value)}" for name, value in asdict(service).items() if name != "claims"]
-    lines += [f"claims.{toml(name)} = {toml(value)}" for name, value in service.claims.items()]
+    lines = [f"{name} = {_toml(value)}" for name, value in asdict(service).items() if name != "claims"]
+    lines += [f"claims.{_toml(name)} = {_toml(value)}" for name, value in service.claims.items()]
     return "\n".join(["", "[[attestation_services]]", *lines, ""])

@@ -20,7 +20,7 @@ from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.roster import EnrolmentCard, RosterCustodian, make_card
 from keyquorum_core.operators.roster_entries import NO_ADDRESS, address_for
-from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, check_names, render_config
+from keyquorum_custodian.config import CONFIG_NAME, REQUESTS, CustodianConfig, check_names, render_config
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import abandon
@@ -213,7 +213,7 @@ def _remove_leftover(stage: Path, config: CustodianConfig) -> None:
     if not stage.exists():
         return
     own = {TLS_CERTIFICATE, TLS_KEY, ADMIN_CERTIFICATE, ADMIN_KEY, CARD, CONFIG_NAME, config.owners, config.bulletins}
-    own |= {config.rosters, config.operators, config.policy_signers}
+    own |= {config.rosters, config.operators, config.policy_signers, REQUESTS}
     own |= {config.keystore.name + suffix for suffix in ("", "-wal", "-shm", "-journal")}
     if not stage.is_dir() or {path.name for path in stage.iterdir()} - own:
         raise StateError(

@@ -322,6 +322,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     tls_identity.current()  # raises unless the roster names the certificate
     digest = roster.digest
     _accept_roster(config, roster, envelope, store)
+    store.keep_roster_envelope(envelope)
     if prefix and roster.cluster_id:
         keep_handover(store, roster, store.identity(), identity, now)
     take_over(config, store, entry)

@@ -27,13 +27,12 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_custodian.backup.records import record_backup
-from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig
+from keyquorum_custodian.config import CONFIG_NAME, REQUESTS, CustodianConfig
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.records import DESTROYED, EpochRow, plain
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.trust.bulletins import bases_name
-from keyquorum_custodian.trust.holders import REQUESTS
 from keyquorum_runtime.disk.files import read_bytes
 
 __all__ = [
@@ -104,8 +103,8 @@ class Snapshot:
         self._last_release = last if whole else 0
         self.highest_time = max(keystore.highest_time(), 0)
         log = log_name(self.roster.log_key)
-        checkpoint = LedgerStore(keystore).newest(log) if log and whole else None
-        self.ledger_size = checkpoint.size if checkpoint is not None else 0
+        sizes = {each.text("log"): each.number("size") for each in self._small if each.kind == "checkpoint"}
+        self.ledger_size = sizes.get(log, 0)
         self.backed: list[BackedEpoch] = []
         """The epochs that :meth:`records` has returned so far."""
 
@@ -258,11 +257,13 @@ def _rosters(keystore: Keystore) -> Iterator[Record]:
 
 def _small_records(keystore: Keystore, config: CustodianConfig) -> Iterator[Record]:
     yield from _rosters(keystore)
-    yield from _roster_files(config)
+    yield from _roster_files(keystore, config)
     yield from _files(config)
     yield from _bases(keystore)
+    # A restored custodian takes each log in its backup as accepted. A refused one would hide what it has left out.
     for log, size, root, note, accepted_at in keystore.select(
-        "SELECT log, size, root, note, accepted_at FROM ledgers ORDER BY log"
+        "SELECT log, size, root, note, accepted_at FROM ledgers"
+        " WHERE log NOT IN (SELECT log FROM accepted_logs WHERE accepted = 0) ORDER BY log"
     ):
         members: dict[str, str | int] = {
             "accepted_at": number(accepted_at),
@@ -298,8 +299,11 @@ def _small_records(keystore: Keystore, config: CustodianConfig) -> Iterator[Reco
         )
 
 
-def _roster_files(config: CustodianConfig) -> Iterator[Record]:
+def _roster_files(keystore: Keystore, config: CustodianConfig) -> Iterator[Record]:
     found: dict[int, bytes] = {}
+    # The folder can have the next roster already, and a restore needs the signatures on the one in use.
+    if in_use := keystore.roster_envelope():
+        found[peek_roster(in_use).version] = in_use
     paths = [config.path(config.roster)]
     with contextlib.suppress(OSError):
         paths += sorted(config.path(config.rosters).glob("*.json"))

@@ -33,7 +33,7 @@ from keyquorum_core.operators.roster import EnrolmentCard
 from keyquorum_custodian import enrolment
 from keyquorum_custodian.backup.create import BASES, CONFIGURATION, OPERATORS, OWNER, POLICY_SIGNERS, REQUEST
 from keyquorum_custodian.backup.records import keep_sequence
-from keyquorum_custodian.config import CustodianConfig, parse_config
+from keyquorum_custodian.config import REQUESTS, CustodianConfig, parse_config
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.records import DESTROYED, Accusation
 from keyquorum_custodian.keystore.restore_state import RESTORE, Mark, write_mark
@@ -41,7 +41,6 @@ from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.bulletins import bases_name
-from keyquorum_custodian.trust.holders import REQUESTS
 from keyquorum_custodian.trust.owners import Operators
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.timestamps import moment
@@ -161,16 +160,20 @@ def _config(
     usual = CustodianConfig(directory, found.id, found.jurisdiction, found.cluster, found.listen, "", "")
     # Files that were outside the old custodian's folder are now inside the new one.
     places = {
-        name: getattr(usual, name)
-        for name in ("roster", "operators", "owners", "bulletins", "policy_signers", "rosters")
-        if not _inside(getattr(found, name))
+        name: getattr(found if _inside(getattr(found, name)) else usual, name)
+        for name in ("roster", "operators", "owners", "bulletins", "rosters")
     }
+    if found.policy_signers == found.operators:
+        places["policy_signers"] = places["operators"]
+    # With the operators' file as its signers, this custodian would take their policies in place of its own.
+    elif not _inside(found.policy_signers) or found.policy_signers in places.values():
+        places["policy_signers"] = f"own-{places['operators']}"
     # A backup must not choose a library that this machine loads.
     return dataclasses.replace(found, **{**places, "pkcs11_module": "", **changes})
 
 
 def _inside(name: str) -> bool:
-    return len(Path(name).parts) == 1 and name not in ("", ".", "..")
+    return Path(name).name == name.rstrip("/").removeprefix("./") and Path(name).name not in ("", "..")
 
 
 def _write_files(

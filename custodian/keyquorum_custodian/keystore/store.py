@@ -236,6 +236,17 @@ class Keystore(SeedRecords):
             with self.transaction():
                 self._db.execute("INSERT INTO rosters VALUES (?, ?, ?)", (digest, version, payload))
 
+    def keep_roster_envelope(self, envelope: bytes) -> None:
+        """Store the verified envelope of the roster in use, for backups."""
+        if envelope != self.roster_envelope():
+            with self.transaction():
+                self.put_meta("roster-envelope", envelope)
+
+    def roster_envelope(self) -> bytes:
+        """That envelope. Empty if only earlier releases have used this keystore."""
+        rows = self._rows("SELECT value FROM meta WHERE name = 'roster-envelope'")
+        return blob(rows[0][0]) if rows else b""
+
     def roster_payload(self, digest: str) -> bytes | None:
         """The payload of an accepted roster, or None."""
         rows = self._rows("SELECT payload FROM rosters WHERE digest = ?", digest)

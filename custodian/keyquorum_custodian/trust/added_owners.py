@@ -15,11 +15,11 @@ from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_custodian.config import CustodianConfig
+from keyquorum_custodian.config import REQUESTS, CustodianConfig
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.control import Control
-from keyquorum_custodian.trust.holders import REQUESTS, RequestIdentities
+from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
@@ -17,15 +17,13 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_custodian.config import REQUESTS
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
 
-__all__ = ["REQUESTS", "Entry", "RequestIdentities", "listings", "possible_entries"]
-
-REQUESTS: Final = "requests"
-"""A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""
+__all__ = ["Entry", "RequestIdentities", "listings", "possible_entries"]
 
 
 class RequestIdentities:
