@@ -6,6 +6,7 @@ A command puts each of its parts into one :class:`Report`. It does not judge the
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager
@@ -111,6 +112,13 @@ class Report:
         """Whether no fork can undo any part."""
         return Needs.DECISION.is_met_by(self._weakest().found)
 
+    @property
+    def last_decided(self) -> str:
+        """The digest of the part that was entered last. Empty unless all parts are decided."""
+        from keyquorum_core.changes.rules import name_of
+
+        return name_of(self._entered).digest if self._entered and self.decided else ""
+
     def require(self, needs: Needs, step: str) -> None:
         """The command has found that it needs more."""
         if needs > self._needs:
@@ -159,18 +167,6 @@ class Report:
                 part = self._add(Part(what, statements.absence(topic)), topic)
             self._unchanged.append(part.found)
 
-    async def read(self, changes: Changes, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
-        """Read what decides which further parts the command has. If the command is going to say that it is decided,
-        this has all changes before the part that it has entered last."""
-        from keyquorum_core.changes.rules import name_of
-
-        reading = await changes.read(topics := tuple(topics), contents=contents)
-        # A stale quorum could hide a transfer, and so the identity under which a right goes on.
-        if self._entered and self.decided and not _is_unanimous(reading.statements):
-            with self.attempt():
-                reading = await changes.after(name_of(self._entered).digest).read(topics, contents=contents)
-        return reading
-
     @contextmanager
     def attempt(self) -> Iterator[None]:
         """For what a command reads or signs to find further parts. An error ends only this block, and is reported."""
@@ -218,13 +214,25 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class PartsReader:
-    """:meth:`Report.read`, for functions that take a :class:`keyquorum.cluster.one_reading.Reader`."""
+    """Reads what decides which further parts a command has. If the report is going to say that they are decided, a
+    reading has every change that was decided before the command began."""
 
     report: Report
     changes: Changes
+    entering: asyncio.Task[None] | None = None
+    """The first part, if the command reads meanwhile."""
 
     async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
-        return await self.report.read(self.changes, topics, contents=contents)
+        reading = await self.changes.read(topics := tuple(topics), contents=contents)
+        if _is_unanimous(reading.statements):
+            return reading
+        if self.entering is not None:
+            await asyncio.wait([self.entering])
+        # A stale quorum could hide a transfer, and so the identity under which a right goes on.
+        if digest := self.report.last_decided:
+            with self.report.attempt():
+                reading = await self.changes.after(digest).read(topics, contents=contents)
+        return reading
 
 
 def _is_unanimous(statements: Statements) -> bool:

@@ -270,15 +270,14 @@ class Listing:
             raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=step)
         return DataSetValue(owner=about.owner, identity=about.owner_identity, name=about.name, digest="")
 
-    async def _inherited(self, report: Report | None = None) -> list[PublicIdentity]:
-        reader = self._changes if report is None else PartsReader(report, self._changes)
-        return await inherited_identities(reader, self._owner.name, self._owner.owner_identity)
+    async def _inherited(self, reader: PartsReader | None = None) -> list[PublicIdentity]:
+        return await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
 
-    async def _inherited_for(self, report: Report) -> list[PublicIdentity]:
+    async def _inherited_for(self, report: Report, entering: asyncio.Task[None] | None = None) -> list[PublicIdentity]:
         """If they cannot be read, the report has that error, and the command goes on without them."""
         found = list[PublicIdentity]()
         with report.attempt():
-            found += await self._inherited(report)
+            found += await self._inherited(PartsReader(report, self._changes, entering))
         return found
 
     def _in_date(self, listed: Sequence[_Listed]) -> list[_Listed]:
@@ -355,9 +354,10 @@ class Listing:
     async def _withdraw_ids(self, report: Report, ids: Iterable[str], what: str, unlisted: str = "") -> None:
         """The services with the name ``unlisted`` end too, if they are in no list."""
         ends = set(ids)
-        # This comes first, because it needs nothing from the coordinator.
-        await self._withdraw_under(report, self._owner.identity.public, ends, what, unlisted)
-        for each in await self._inherited_for(report):
+        # The own part waits for nothing from the coordinator.
+        own = asyncio.create_task(self._withdraw_under(report, self._owner.identity.public, ends, what, unlisted))
+        _, inherited = await asyncio.gather(own, self._inherited_for(report, own))
+        for each in inherited:
             await self._withdraw_under(report, each, ends, what)
 
     async def _withdraw_under(
