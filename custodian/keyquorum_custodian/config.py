@@ -85,6 +85,10 @@ class CustodianConfig:
     def keystore(self) -> Path:
         return self.directory / "keystore.db"
 
+    @property
+    def collateral(self) -> Path:
+        return self.path(self.bulletins) / "collateral.json"
+
     def require_operators(self, roster: Roster) -> None:
         """Raises :class:`RefusedError` (``ROSTER``) if too few operators could sign a bulletin."""
         if self.bulletin_threshold > len(roster.operators):

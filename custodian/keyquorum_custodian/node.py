@@ -362,7 +362,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         )
         reader.changes.offers.append(Confirmations(roster, reader.changes, identity, clock).offers)
     signers = Signers.of(roster, config.bulletin_threshold)
-    collateral = KeptCollateral(config.path(config.bulletins) / "collateral.json", signers, bulletins, clock)
+    collateral = KeptCollateral(config.collateral, signers, bulletins, clock)
     appraisals = Appraisals(bulletins, config.id, windows, store, Tpms(store), config.attestation_services, collateral)
     quarantine = Quarantine(store, _say_quarantined)
     leases = Leases(store, appraisals, quarantine)

@@ -67,11 +67,11 @@ class Caller:
             self._looked = time.monotonic()
             with suppress(KeyquorumError):  # the pinned roster stays in use
                 await asyncio.to_thread(catch_up, self.path)
-        profile = await asyncio.to_thread(load_profile, self.path)
+        profile = await asyncio.to_thread(load_profile, self.path, expired=True)
         # A read-only file keeps its roster. The coordinator could hide the later ones, and answer as its quorum.
         if self._clients and profile.roster.digest in self._clients[-1].profile.earlier:
             profile = self._clients[-1].profile
-            require_in_date(profile.roster, max(int(time.time()), profile.roster.issued_at))
+        require_in_date(profile.roster, max(int(time.time()), profile.roster.issued_at))
         if not self._clients or self._clients[-1].profile.roster.digest != profile.roster.digest:
             self._clients.append(ConsoleClient(profile, passphrase=self.passphrase))
         return self._clients[-1]

@@ -37,6 +37,7 @@ from keyquorum_runtime.disk.files import read_bytes
 
 __all__ = [
     "BASES",
+    "COLLATERAL",
     "CONFIGURATION",
     "NOT_BACKED_UP",
     "OPERATORS",
@@ -52,6 +53,7 @@ __all__ = [
 CONFIGURATION: Final = "configuration"
 OPERATORS: Final = "operators"
 POLICY_SIGNERS: Final = "policy-signers"
+COLLATERAL: Final = "collateral"
 OWNER: Final = "owner/"
 BASES: Final = "bases/"
 REQUEST: Final = "request/"
@@ -92,7 +94,7 @@ class Snapshot:
         self.now = now
         self.roster = Roster.parse(newest[2])
         whole = only is None
-        self._small = tuple(_small_records(keystore, config) if whole else _rosters(keystore))
+        self._small = tuple(_small_records(keystore, config, self.roster) if whole else _rosters(keystore))
         self._epochs = [each for each in _epoch_rows(keystore) if whole or only == (each[0].key_id, each[0].epoch)]
         self._counts = {
             str(ceremony): number(count)
@@ -255,10 +257,10 @@ def _rosters(keystore: Keystore) -> Iterator[Record]:
         yield Record("roster", {"digest": str(digest), "version": number(version)}, blob(payload))
 
 
-def _small_records(keystore: Keystore, config: CustodianConfig) -> Iterator[Record]:
+def _small_records(keystore: Keystore, config: CustodianConfig, roster: Roster) -> Iterator[Record]:
     yield from _rosters(keystore)
     yield from _roster_files(keystore, config)
-    yield from _files(config)
+    yield from _files(config, roster)
     yield from _bases(keystore)
     # A restored custodian takes each log in its backup as accepted. A refused one would hide what it has left out.
     for log, size, root, note, accepted_at in keystore.select(
@@ -315,7 +317,7 @@ def _roster_files(keystore: Keystore, config: CustodianConfig) -> Iterator[Recor
         yield Record("roster-file", {"version": version}, found[version])
 
 
-def _files(config: CustodianConfig) -> Iterator[Record]:
+def _files(config: CustodianConfig, roster: Roster) -> Iterator[Record]:
     files = {
         CONFIGURATION: config.path(CONFIG_NAME),
         OPERATORS: config.path(config.operators),
@@ -325,6 +327,9 @@ def _files(config: CustodianConfig) -> Iterator[Record]:
         files |= {f"{OWNER}{path.stem}": path for path in sorted(config.path(config.owners).glob("*.json"))}
     with contextlib.suppress(OSError):
         files |= {f"{REQUEST}{path.name}": path for path in sorted((config.directory / REQUESTS).glob("[!.]*"))}
+    # The coordinator could withhold the vendors' revocations after a restore. Release 0.2 would refuse this file.
+    if roster.cluster_id and config.collateral.exists():
+        files[COLLATERAL] = config.collateral
     for name, path in files.items():
         yield Record("file", {"name": name}, read_bytes(path, f"the custodian's {name}", _MAX_FILE))
 

@@ -31,7 +31,15 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.roster import EnrolmentCard
 from keyquorum_custodian import enrolment
-from keyquorum_custodian.backup.create import BASES, CONFIGURATION, OPERATORS, OWNER, POLICY_SIGNERS, REQUEST
+from keyquorum_custodian.backup.create import (
+    BASES,
+    COLLATERAL,
+    CONFIGURATION,
+    OPERATORS,
+    OWNER,
+    POLICY_SIGNERS,
+    REQUEST,
+)
 from keyquorum_custodian.backup.records import keep_sequence
 from keyquorum_custodian.config import REQUESTS, CustodianConfig, parse_config
 from keyquorum_custodian.keystore.database import blob
@@ -47,6 +55,7 @@ from keyquorum_runtime.timestamps import moment
 
 __all__ = ["Restored", "restore"]
 
+_PLACES: Final = ("roster", "operators", "owners", "bulletins", "rosters")
 _HEAD: Final = ("roster", "roster-file", "file")
 _SIGNED: Final = frozenset({State.CONFIRMED, State.ACTIVE})
 """States in which a custodian has signed an epoch's certificate."""
@@ -58,13 +67,15 @@ class Restored:
     """The result of a restore.
 
     ``card`` is for the operators to put into the roster. ``checked`` describes the backup. ``request_id`` names the
-    approval that the restored custodian needs.
+    approval that the restored custodian needs. ``moved`` has the old value of each path in the configuration that the
+    restore has changed.
     """
 
     config: CustodianConfig
     card: EnrolmentCard
     checked: Checked
     request_id: str
+    moved: Mapping[str, str]
 
 
 def restore(
@@ -123,7 +134,10 @@ def restore(
         keystore=keystore,
         furnish=furnish,
     )
-    return Restored(config, card, done[0], _request_id(done[0]))
+    old = parse_config(files[CONFIGURATION], directory)
+    paths = {name: getattr(old, name) for name in (*_PLACES, "policy_signers")}
+    moved = {name: path for name, path in paths.items() if path != getattr(config, name)}
+    return Restored(config, card, done[0], _request_id(done[0]), moved)
 
 
 def _checked(records: Iterator[Record], check: BackupCheck) -> Iterator[Record]:
@@ -159,14 +173,15 @@ def _config(
         )
     usual = CustodianConfig(directory, found.id, found.jurisdiction, found.cluster, found.listen, "", "")
     # Files that were outside the old custodian's folder are now inside the new one.
-    places = {
-        name: getattr(found if _inside(getattr(found, name)) else usual, name)
-        for name in ("roster", "operators", "owners", "bulletins", "rosters")
-    }
+    places = {name: getattr(found if _inside(getattr(found, name)) else usual, name) for name in _PLACES}
     if found.policy_signers == found.operators:
         places["policy_signers"] = places["operators"]
+    # With another spelling, the operators sign the policies, but only the admin installs them.
+    elif Path(found.policy_signers) == Path(found.operators):
+        places["operators"] = Path(places["operators"]).name
+        places["policy_signers"] = f"./{places['operators']}"
     # With the operators' file as its signers, this custodian would take their policies in place of its own.
-    elif not _inside(found.policy_signers) or found.policy_signers in places.values():
+    elif not _inside(found.policy_signers) or Path(found.policy_signers) in map(Path, places.values()):
         places["policy_signers"] = f"own-{places['operators']}"
     # A backup must not choose a library that this machine loads.
     return dataclasses.replace(found, **{**places, "pkcs11_module": "", **changes})
@@ -182,7 +197,7 @@ def _write_files(
     """Write the files of the old custodian's admin, but ``operators`` instead of the operators file in the
     backup."""
     atomic.write_staged(folder / config.operators, operators)
-    if config.policy_signers != config.operators and POLICY_SIGNERS in files:
+    if Path(config.policy_signers) != Path(config.operators) and POLICY_SIGNERS in files:
         atomic.write_staged(folder / config.policy_signers, files[POLICY_SIGNERS])
     for name, data in files.items():
         if name.startswith(OWNER):
@@ -192,6 +207,8 @@ def _write_files(
         elif name.startswith(REQUEST) and _inside(name.removeprefix(REQUEST)):
             (folder / REQUESTS).mkdir(mode=0o700, exist_ok=True)
             atomic.write_staged(folder / REQUESTS / Path(name).name, data)
+        elif name == COLLATERAL:  # the custodian verifies it at each start
+            atomic.write_staged(folder / config.bulletins / config.collateral.name, data)
         elif name.startswith(BASES) and data.isascii():
             continue  # it goes into the keystore
         elif name not in (CONFIGURATION, OPERATORS, POLICY_SIGNERS):

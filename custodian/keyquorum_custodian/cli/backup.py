@@ -87,7 +87,7 @@ def backup(
             raise MalformedError(Reason.MALFORMED, "the same recipient is given twice with --to")
         if offline:
             harden()
-            made = backup_stopped(directory, passphrase_from(passphrase_file), recipients, out, int(time.time()))
+            made = backup_stopped(directory, passphrase_from(passphrase_file), recipients, out, int(time.time()), _warn)
         else:
             made = asyncio.run(backup_running(directory, recipients, out, admin_address))
         _show(made, as_json, {"file": str(out), "bytes": out.stat().st_size})
@@ -275,7 +275,9 @@ def restore(
         if address and kept and not listen and address.rpartition(":")[2] != kept.rpartition(":")[2]:
             said = f"--address has another port than `listen = {json.dumps(kept)}`, which is from the backup"
             step = f"Unless that port is forwarded, change `listen` in {made.config.path(CONFIG_NAME)}"
-            typer.echo(printable(f"WARNING: {said}. {step}."), err=True)
+            _warn(f"{said}. {step}.")
+        for name, old in made.moved.items():
+            _warn(f"`{name}` in {CONFIG_NAME} is now {getattr(made.config, name)}. Changes to {old} no longer count.")
         fingerprint = made.card.custodian.identity.fingerprint
         card = str(made.config.path(CARD))
         if as_json:
@@ -301,6 +303,10 @@ def restore(
         typer.echo("  2. Save the roster that they send you as roster.json in the custodian's folder.")
         typer.echo("  3. Start the custodian. Then approve the restore:")
         typer.echo(f"     keyquorum-custodian approve {made.request_id} --dir {made.config.directory}")
+
+
+def _warn(text: str) -> None:
+    typer.echo(printable(f"WARNING: {text}"), err=True)
 
 
 def _recipient_passphrase(path: Path | None, *, confirm: bool = False) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -21,10 +21,11 @@ from keyquorum_core.crypto import keywrap
 from keyquorum_core.crypto.hpke import RecipientKey, check_public
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import canonical
-from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, peek_bulletin
 from keyquorum_core.operators.roster import open_roster
 from keyquorum_custodian.backup.create import write_backup
-from keyquorum_custodian.config import load_config
+from keyquorum_custodian.config import CustodianConfig, load_config
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.client import admin_channel
 from keyquorum_custodian.trust.owners import Operators
@@ -114,16 +115,33 @@ def _partial(out: Path) -> Iterator[BinaryIO]:
 
 
 def backup_stopped(
-    directory: Path, passphrase: str, recipients: Sequence[bytes], out: Path, now: int
+    directory: Path,
+    passphrase: str,
+    recipients: Sequence[bytes],
+    out: Path,
+    now: int,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> BackupStatement:
     """Back up a stopped custodian. Raises the errors of :meth:`Keystore.open` and :func:`write_backup`."""
     config = load_config(directory)
     store = Keystore.open(config.keystore, passphrase, module=config.pkcs11_module)
     try:
+        for path in _waiting_documents(store, config):
+            warn(f"the backup lacks {path}, which is not accepted yet. Start the custodian, and back it up again.")
         with _partial(out) as file:
             return write_backup(file, store, config, recipients, now)
     finally:
         store.close()
+
+
+def _waiting_documents(store: Keystore, config: CustodianConfig) -> Iterator[Path]:
+    """The files that are newer than the accepted documents, as after an `install` at a stopped custodian."""
+    for path in sorted(set(config.path(config.bulletins).glob("*.json")) - {config.collateral}):
+        accepted = store.bulletin(path.stem)
+        with contextlib.suppress(KeyquorumError):  # the custodian would refuse it too
+            saved = peek_bulletin(read_bytes(path, "a document", MAX_BULLETIN_ENVELOPE))
+            if saved.kind == path.stem and (accepted is None or saved.version > accepted[0]):
+                yield path
 
 
 async def backup_running(directory: Path, recipients: Sequence[bytes], out: Path, address: str = "") -> BackupStatement:

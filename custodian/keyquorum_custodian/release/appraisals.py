@@ -113,15 +113,19 @@ class Appraisals:
 
     def _compare_with_collateral(self, document: bytes, digest: bytes, now: int) -> None:
         """Once for each bundle."""
-        own = self._collateral
-        if own is None or (bundle := own.bundle) is None or self._compared.get(digest) == own.digest:
+        if self._collateral is None:
+            return
+        # Another thread replaces the bundle, and then its digest. In this order, no new bundle counts as compared.
+        bundle_digest = self._collateral.digest
+        bundle = self._collateral.bundle
+        if bundle is None or self._compared.get(digest) == bundle_digest:
             return
         # A host could leave out the vendor's list that revokes its chip.
         check_against(bundle, document, self._bulletins.get(REFERENCE_VALUES).value, now)
         for each in self._bulletins.upcoming(REFERENCE_VALUES):
             # With older collateral, a host could go on using an exception that the operators have ended.
             check_against(bundle, document, each.value, now)
-        self._compared[digest] = own.digest
+        self._compared[digest] = bundle_digest
 
     def flush(self, now: int) -> None:
         """Write new appraisals to the keystore. Raises ``STORAGE``; the next call then tries again."""

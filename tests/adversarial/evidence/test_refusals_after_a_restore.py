@@ -1,0 +1,125 @@
+"""A restore keeps what a custodian has refused, or says what it does not keep."""
+
+import os
+import subprocess
+import sys
+import time
+
+import pytest
+
+from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_custodian.operator.backup_files import load_recipient, new_recipient
+from keyquorum_custodian.operator.policy_files import leave_document
+from keyquorum_custodian.release import appraisals
+from keyquorum_custodian.trust.review import DocumentReview
+from tests.adversarial.custodians import test_old_backups_and_disks as disks
+from tests.adversarial.evidence import test_vendors_revocations as revocations
+from tests.adversarial.running.test_what_a_restore_keeps import configure, policy
+from tests.support.custodian import PASSPHRASE
+from tests.support.policies import ALLOW_ALL
+from tests.support.scenes import restoring
+from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.vendors.vendor_services import appoint
+
+scene, vendors, ME = disks.scene, revocations.scene, disks.ME
+FORBID = {"no.cedar": '@id("no") @reason("no") forbid(principal, action, resource);'}
+
+
+def warnings_of(*arguments):
+    env = os.environ | {"KEYQUORUM_PASSPHRASE": PASSPHRASE, "KEYQUORUM_RECIPIENT_PASSPHRASE": PASSPHRASE}
+    command = [sys.executable, "-m", "keyquorum_custodian", *map(str, arguments)]
+    done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+def back_up_stopped(committee, folder):
+    new_recipient(folder / "vault", PASSPHRASE, "MLKEM768_X25519")
+    files = "--to", folder / "vault.pub", "--out", folder / "backup"
+    return warnings_of("backup", "--offline", "--dir", committee.directory(ME), *files)
+
+
+def test_a_restored_custodian_keeps_its_collateral(scene):
+    c, signer = scene.committee, Identity.generate()
+    now = int(c.clock.now)
+    appointment = appoint(signer, [c.operator.identity], now)
+    old, new = (sign_bundle(CUSTODIANS, {}, appointment, signer, version=each, now=now) for each in (1, 2))
+    c.nodes[ME].collateral.take(new)
+    let_ledger_decide(c)
+    enter(c, *disks.offers(c))
+    assert (known := c.nodes[ME].collateral.digest)
+    node = disks.restore(scene, restoring.back_up(c, ME))
+    assert node.collateral.digest == known
+    with pytest.raises(KeyquorumError, match="ROLLBACK"):
+        node.collateral.take(old)
+
+
+def test_a_bundle_that_arrives_during_a_comparison_is_compared_too(vendors, monkeypatch):
+    custodian, compare = revocations.Custodian(vendors), appraisals.check_against
+    custodian.refresh()
+    shown = vendors.endorsed(vendors.bare)
+    publish, reason = revocations.NEWS["intel key"]
+    publish(vendors.services)
+
+    def with_arrival(*arguments):
+        compare(*arguments)
+        custodian.refresh()  # the server takes bundles in another thread
+
+    with monkeypatch.context() as patch:
+        patch.setattr(appraisals, "check_against", with_arrival)
+        custodian.appraise(shown)
+    with pytest.raises(KeyquorumError, match=reason):
+        custodian.appraise(shown)
+
+
+def test_a_backup_names_the_installed_document_that_it_lacks(scene, tmp_path):
+    c = scene.committee
+    let_ledger_decide(c)
+    c.close()
+    c.clock.now = int(time.time())
+    leave_document(c.directory(ME), policy(c, 5, FORBID, c.operator.identity))
+    said = back_up_stopped(c, tmp_path)
+    assert "policy.json" in said
+    assert said.count("WARNING") == 1
+
+
+@pytest.mark.parametrize("setting", ["policy_signers", "operators"])
+def test_another_spelling_of_the_operators_file_can_be_restored(scene, setting):
+    c = scene.committee
+    configure(c, setting, "./operators.json")
+    backup = restoring.back_up(c, ME)
+    c.close()
+    config = restoring.restored(c, ME, backup).config
+    assert config.policy_signers != config.operators
+    assert config.path(config.policy_signers) == config.path(config.operators)
+
+
+def test_a_restore_says_that_the_policy_signers_no_longer_follow_their_file(scene, tmp_path):
+    c = scene.committee
+    configure(c, "policy_signers", str(operators := c.directory(ME) / "operators.json"))
+    c.close()
+    assert not back_up_stopped(c, tmp_path)
+    # The command has used the real clock, at which the roster is not valid.
+    recipient = load_recipient(tmp_path / "vault", PASSPHRASE)
+    (tmp_path / "backup").write_bytes(restoring.back_up(c, ME, [recipient]))
+    keys = "--recipient-key", tmp_path / "vault", "--operators", operators
+    assert "own-operators.json" in warnings_of("restore", tmp_path / "backup", *keys, "--dir", tmp_path / "new")
+
+
+def test_a_restore_accepts_no_policy_that_the_admin_has_left_waiting(scene):
+    c = scene.committee
+    let_ledger_decide(c)
+    enter(c, *disks.offers(c))
+    c.nodes[ME].bulletins.accept(policy(c, 5, FORBID, c.operator.identity))
+    DocumentReview(c.nodes[ME].config).choose("review")
+    enter(c, policy(c, 6, {"all.cedar": ALLOW_ALL}, c.operator.identity))
+    node = disks.restore(scene, restoring.back_up(c, ME))
+    show(c)
+    with pytest.raises(KeyquorumError, match="POLICY"):
+        node.gate.release(c.owner_request())
+    # The guide warns of this step.
+    DocumentReview(node.config).choose("automatic")
+    node.ledger_documents.update()
+    node.gate.release(c.owner_request())
