@@ -31,7 +31,7 @@ DEFENCES = {
         27, ServiceValue.effect, "self.signer is not None", "False", "transfer forge_services"
     ),
     "an heir moves no grant": (
-        121, DataSetValue._inherited, "else set()", "else set(before.grants)",
+        1669, DataSetValue._inherited, "else set()", "else set(before.grants)",
         "forge_grants transfer remove forge_grants",
     ),
     "an entry must be true": (283, Rights.require_grant, "any(entry", "any(0 and entry", "forge_grants transfer grant"),

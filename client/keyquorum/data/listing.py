@@ -271,7 +271,10 @@ class Listing:
         return DataSetValue(owner=about.owner, identity=about.owner_identity, name=about.name, digest="")
 
     async def _inherited(self, reader: PartsReader | None = None) -> list[PublicIdentity]:
-        return await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
+        found = await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
+        # A stale quorum could deny one of them later in this command, so that a removal leaves its grants alone.
+        self._session.inherited.update(found)
+        return found
 
     async def _inherited_for(self, report: Report, entering: asyncio.Task[None] | None = None) -> list[PublicIdentity]:
         """If they cannot be read, the report has that error, and the command goes on without them."""

@@ -191,23 +191,13 @@ class ChangesService(rpc.ChangesServicer):
         # One lying custodian could name changes that only it has, and send them slowly.
         for digest in sorted(each for each, names in naming.items() if self._fanout.quorum.is_qualified(names)):
             row = await self._changes.contents.find(digest)
-            if row is None:
-                continue
-            if not (_may_read(peer_of(context), row, question) or await self._has_inherited(peer_of(context), row)):
+            if row is None or not _may_read(peer_of(context), row, question):
                 continue
             content = await unpadded(row.content)
             if size + len(content) <= _MAX_CONTENTS:
                 answer.contents[digest] = content
                 size += len(content)
         return answer
-
-    async def _has_inherited(self, peer: Peer, row: ChangeRow) -> bool:
-        """Whether the caller could act for the owner of this change. An heir has one topic for all of its names."""
-        # A team can give a workload's delegation the name of any heir.
-        if peer.role != "owner" or peer.delegation is not None or not row.owner:
-            return False
-        last = await self._withdrawals.heirs.of_name(row.owner)
-        return last is not None and last.heir == (peer.actor or peer.name)
 
 
 def _question_of(peer: Peer, message: pb.Question) -> Question:
@@ -248,7 +238,5 @@ def _may_read(peer: Peer, row: ChangeRow, question: Question) -> bool:
         # A host could take the list's tag from a leaf, and learn the owner and the name. No leaf has this mark's tag.
         return value.cleared.tag in question.topics
     if row.owner and row.kind not in _PUBLIC:
-        # An heir has one topic for all of its names, so it reads its own changes while it acts for another name.
-        is_heirs = peer.delegation is None and row.owner == peer.actor
-        return peer.role == "owner" and (row.owner == peer.name or is_heirs)
+        return peer.role == "owner" and row.owner == peer.name
     return peer.role == "operator" or row.kind in _PUBLIC

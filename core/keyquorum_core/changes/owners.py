@@ -206,9 +206,8 @@ class DataSetValue(OwnerValue):
         # A grantee chooses the date of its request. An early one would keep its wider grant of release 0.2 alive.
         for time, to in sorted((max(e.issued_at, change.issued_at), e.to) for e in self.grants if e not in inherited):
             mark = granted(self.identity, self.digest, to)
-            before = state.newest(mark)
-            if before is None or int(before.means) < time:
-                marks[mark] = str(time)
+            # Clients find the list by this mark's change. With a late date, a giver could keep it at a decoy.
+            marks[mark] = str(max(time, int(meaning(mark, state) or 0)))
         if self.signer is not None:
             # The ledger has no grants, so the gate compares their signers with this mark.
             for each in self.grants:

@@ -94,7 +94,7 @@ def teams() -> list[Row]:
         ("a member changes the key", owned(replace(shared, key_id="other"), "bob", replaces=after), "DELEGATION", {}),
         ("a member repeats the grant", owned(shared, "bob", replaces=after), "ok", {shared.topic: DATA}),
         ("a data set under another owner's name", owned(inherited), "ok", {inherited.topic: DATA}),
-        ("a member removes it", taken, "DELEGATION", {}),
+        ("a member removes it", taken, "ROLLBACK", {}),
         ("the member leaves", emptied, "ok", {team.topic: "", owners.ended(ALICE, bob.id): ""}),
         ("a member who has left", owned(replace(stored, name="other"), "bob"), "DELEGATION", {}),
         ("a list while the ledger's time is ahead", early, "ok", {team.topic: "", undated(ALICE, ended.id): ""}),

@@ -214,11 +214,12 @@ def _heirs_lists(data: owners.DataSetValue) -> list[_Row]:
     elsewhere = replace(data, owner="other")
     moved = owned(elsewhere, "bob", replaces=name_of(changed).digest)
     marked = {data.topic: DATA, owners.listed_by(ALICE, grant.id): BOB.fingerprint}
+    marked[owners.granted(ALICE, DATA, "carol")] = str(NOW)
     empty = owners.ServiceValue(owner="alice", identity=ALICE, signer=BOB, name="model")
     service = replace(empty, services=(owners.ListedService("cd" * 16, NOW + 60),))
     return [
         ("a change of the heir", first, "ok", {data.topic: DATA}),
-        ("the heir adds a grant", added, "ok", marked | {owners.granted(ALICE, DATA, "carol"): str(NOW)}),
+        ("the heir adds a grant", added, "ok", marked),
         ("the heir keeps a grant", same, "ok", {data.topic: DATA}),
         ("the heir changes a grant's entry", changed, "ok", marked),
         ("the heir replaces the list under another owner's name", moved, "ROLLBACK", {}),

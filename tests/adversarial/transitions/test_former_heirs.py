@@ -300,7 +300,7 @@ def test_a_thief_of_the_heirs_key_brings_back_no_grant_that_it_hid_from_a_remova
     asyncio.run(listing.remove(own, by_name=True))
     enter(scene.committee, heirs_change(scene, scene.bob, value), scene.revocation(scene.bob))
     scene.transfer(scene.bob, carol, name="bob", by_operators=True)
-    assert scene.uses(grant, header) is (Reason.GRANT if "owner" in hidden else Reason.REVOKED)
+    assert scene.uses(grant, header) is Reason.REVOKED
 
 
 def test_an_heir_moves_no_service_from_a_list_of_another_name(scene):

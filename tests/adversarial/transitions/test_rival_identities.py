@@ -3,7 +3,6 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -12,7 +11,6 @@ from keyquorum.data.listing import revocation_report
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
 from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum_coordinator.api.changes import _may_read
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from tests.adversarial.owners import test_transfers
@@ -134,7 +132,6 @@ def test_a_recovery_gives_no_name_back_to_a_removed_or_replaced_data_set(scene, 
 
 
 def test_a_removal_holds_after_the_heir_has_used_the_name_for_its_own_data(scene):
-    """Bob has one topic for both owners' names, so his push takes the place of the removal."""
     adds_grant(scene, scene.hospital, scene.hospital)
     scene.transfer(scene.admit("hospital"))
     new, listing = scene.sealed(scene.heir, name="scans"), listing_of(scene, scene.heir)
@@ -245,11 +242,3 @@ def test_a_giver_that_never_had_the_name_is_no_rival(scene, name):
     scene.transfer()
     scene.transfer(eve, name="eve")
     assert (scene.uses(grant, scene.recoverable), by_name(scene, scene.heir, scene.recoverable)) == ("ok", "ok")
-
-
-@pytest.mark.parametrize("owner", ["bob", "eve"])
-@pytest.mark.parametrize("is_heir", [False, True])
-def test_only_an_heir_reads_its_own_lists_while_it_acts_for_another_name(owner, is_heir):
-    """A team can give a workload's delegation the name of any owner."""
-    peer = SimpleNamespace(role="owner", name="hospital", actor="bob", delegation=None if is_heir else object())
-    assert _may_read(peer, SimpleNamespace(kind="data-set", owner=owner), None) is (is_heir and owner == "bob")

@@ -16,7 +16,6 @@ from keyquorum.data import store
 from keyquorum.data.listing import Listing
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import rewrap_header
-from keyquorum_coordinator.api.changes import ChangesService
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.trust.data_notices import dependents
@@ -196,13 +195,3 @@ async def test_an_heir_uses_a_name_that_it_has_removed_for_another_owner_and_rea
         await client.data_push(await sealed(owners, client))
         for each in strangers:
             await fails(Reason.DIGEST, (await Listing.of(client._session))._newest(each))
-
-
-@pytest.mark.parametrize(("role", "delegation"), [("owner", None), ("owner", "of a team"), ("worker", None)])
-async def test_no_delegate_or_worker_reads_lists_because_it_has_the_name_of_an_heir(role, delegation):
-    withdrawals = AsyncMock(**{"heirs.of_name.return_value": SimpleNamespace(heir="bob")})
-    peer = SimpleNamespace(role=role, name="lab", actor="bob", delegation=delegation)
-    reads = await ChangesService(None, None, None, None, withdrawals)._has_inherited(
-        peer, SimpleNamespace(owner="dora")
-    )
-    assert reads is (role == "owner" and delegation is None)

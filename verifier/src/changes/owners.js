@@ -85,7 +85,7 @@ function dataSet(change, state) {
   for (const { to, issued_at } of added(inherited, body.grants).toSorted((a, b) => a.issued_at - b.issued_at)) {
     const time = Math.max(issued_at, change.issued_at);
     const name = `${body.digest}/${to}`;
-    if (time > timeIn(state, "granted", name, owner)) marks.push(mark("granted", name, owner, time));
+    marks.push(mark("granted", name, owner, Math.max(time, timeIn(state, "granted", name, owner))));
   }
   if (body.signer) {
     for (const each of added(inherited, body.grants)) marks.push(mark("listed-by", each.id, owner, signer.fingerprint));
