@@ -21,11 +21,11 @@ from keyquorum_core.policy.facts import Seat
 from keyquorum_core.policy.lists import EXPORT_LIST, SANCTIONS_LIST, ControlledList
 from keyquorum_core.policy.policies import PolicySet, load_policies
 
-__all__ = ["EXPORT", "POLICY_KIND", "SANCTIONS", "PolicyBundle", "policy_kind"]
+__all__ = ["EXPORT", "MAX_NAMED", "POLICY_KIND", "SANCTIONS", "PolicyBundle", "policy_kind"]
 
 POLICY_KIND: Final = "policy"
 _SEATS: Final = ("coordinator", "custodian")
-_MAX_CUSTODIANS: Final = 64
+MAX_NAMED: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class PolicyBundle:
         policies."""
         fields = Fields(dict(body), "policy bundle")
         seat = fields.text("seat", max_length=16)
-        custodians = fields.texts("custodians", max_items=_MAX_CUSTODIANS, max_length=32)
+        custodians = fields.texts("custodians", max_items=MAX_NAMED, max_length=32)
         members = fields.raw("policies")
         fields.done()
         if list(custodians) != sorted(custodians):

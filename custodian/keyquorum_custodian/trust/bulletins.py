@@ -124,6 +124,8 @@ class _Slot:
     """The newest valid change in the ledger, those that are kept from lost logs, and the decided one."""
     decided: str = ""
     """The digest of the decided one."""
+    replaced: int = 0
+    """The highest version that the operators have replaced without naming this custodian."""
     next_signers: Operators | None = None
     """Who must sign under a decided roster that is not installed."""
     is_older: _IsOlder = lambda *_: False
@@ -204,6 +206,13 @@ class Bulletins:
             if slot.fallen is not None:
                 raise slot.fallen
             return None
+        # The coordinator could let a removed custodian return, and withhold the policy that names it again.
+        if found.version <= slot.replaced:
+            raise RefusedError(
+                Reason.POLICY,
+                f"this custodian's {found.kind} (version {found.version}) was replaced for a roster without it",
+                next_step="Ask the operators for a version that names this custodian: `keyquorum cluster apply`.",
+            )
         if slot.next_signers is not None:
             self._require_signed(found, slot.next_signers)
         if not found.issued_at <= now < found.expires_at:
@@ -319,7 +328,8 @@ class Bulletins:
     def versions(self) -> tuple[str, ...]:
         """The digests of all accepted documents, waiting and decided ones. They change when any document does."""
         waiting = (" ".join(each.digest for each in slot.upcoming) for slot in self._slots.values())
-        return (*map(self.digest, self._slots), *waiting, *(slot.decided for slot in self._slots.values()))
+        decided = (f"{slot.decided} {slot.replaced}" for slot in self._slots.values())
+        return (*map(self.digest, self._slots), *waiting, *decided)
 
     # -- accepting -------------------------------------------------------------------------------------------------
 
@@ -336,6 +346,10 @@ class Bulletins:
     def note_decided(self, kind: BulletinKind[object], digest: str) -> None:
         """Note which change of ``kind`` is decided. An empty ``digest`` means that no change is."""
         self._slots[kind.name].decided = digest
+
+    def note_replaced(self, kind: BulletinKind[object], version: int) -> None:
+        """Note that no document of ``kind`` up to this version is in force. 0 ends that."""
+        self._slots[kind.name].replaced = version
 
     def note_history(self, kind: BulletinKind[object], skipped: _Skipped) -> None:
         """``skipped`` gives the decided changes of ``kind`` between two versions, in the ledger's order."""

@@ -18,6 +18,7 @@ from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, BulletinKind, peek_bulletin
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.ledger.changes import Changes
@@ -73,7 +74,8 @@ class LedgerDocuments:
         self._tags = frozenset({ROSTER.tag, *(Topic(each.kind.name).tag for each in self._followed)})
         self._compared: object = None
         """The part of the ledger's state that the last complete update has seen."""
-        self._for_me: dict[str, bool] = {}
+        self._named: dict[str, frozenset[str]] = {}
+        """The ids of the custodians in policy bundles and rosters, by digest."""
         for each in self._followed:
             bulletins.note_history(each.kind, partial(self._between, each.kind))
         changes.listeners.append(self._ledger_moved)
@@ -94,6 +96,8 @@ class LedgerDocuments:
             # An undecided lift must not end a decided restriction that this custodian cannot accept.
             self._expect(each, {change.digest: change for change in (*newest, *decided) if change is not None})
             self._bulletins.note_decided(each.kind, decided[-1].digest if decided else "")
+            if each.kind.name == POLICY_KIND and decided:
+                self._bulletins.note_replaced(each.kind, int(decided[-1].means) if self._is_left(decided[-1]) else 0)
         for each in self._followed:
             self._accept(each, self._own(each, changes.decided(Topic(each.kind.name))))
             with suppress(KeyquorumError, OSError):  # it is tried again, and `status` says that the change waits
@@ -247,16 +251,39 @@ class LedgerDocuments:
 
         All custodians' policies share one topic. A bundle for others must not hide the one before it.
         """
-        while followed.kind.name == POLICY_KIND and change is not None and not self._names_me(change):
+        while (
+            followed.kind.name == POLICY_KIND and change is not None and self._config.id not in self._in_bundle(change)
+        ):
             # A change that is kept from a lost log has no leaf.
             change = self._changes.at(Topic(POLICY_KIND).tag, change.index or MAX_INTEGER)
         return change
 
-    def _names_me(self, bundle: InForce) -> bool:
-        if bundle.digest not in self._for_me:
+    def _is_left(self, own: InForce) -> bool:
+        """Whether the other custodians of this bundle have got a later one, for a roster without this custodian."""
+        later, change = set[frozenset[str]](), own
+        while (following := self._changes.after(Topic(POLICY_KIND).tag, change.index)) is not None:
+            change = following
+            if self._config.id not in self._in_bundle(change):
+                later.add(self._in_bundle(change))
+        # The coordinator chooses the order of a roster and its policy, so each roster since this bundle counts.
+        size = MAX_INTEGER
+        while later and size > own.index and (roster := self._changes.at(ROSTER.tag, size)) is not None:
+            size, remaining = roster.index, self._in_bundle(own) & self._in_roster(roster)
+            if remaining and any(remaining <= each for each in later):
+                return True
+        return False
+
+    def _in_roster(self, roster: InForce) -> frozenset[str]:
+        if roster.digest not in self._named:
+            self._named[roster.digest] = frozenset(each.id for each in peek_roster(roster.content).custodians)
+        return self._named[roster.digest]
+
+    def _in_bundle(self, bundle: InForce) -> frozenset[str]:
+        if bundle.digest not in self._named:
             named = peek_bulletin(bundle.content).body.get("custodians")
-            self._for_me[bundle.digest] = isinstance(named, list) and self._config.id in named
-        return self._for_me[bundle.digest]
+            listed = named if isinstance(named, list) else []
+            self._named[bundle.digest] = frozenset(each for each in listed if isinstance(each, str))
+        return self._named[bundle.digest]
 
     def _board_stamp(self, kind: str) -> object:
         """A value that differs from every earlier one if the board's copy may have changed."""

@@ -22,15 +22,15 @@ from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.encoding.strict_json import Fields, loads
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
-from keyquorum_core.joining.documents import MEMBERS, ROSTER, Document
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document
 from keyquorum_core.joining.pools import is_pool, replicas_in
 from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Operator, Roster, sign_roster
-from keyquorum_core.policy.bundle import PolicyBundle
+from keyquorum_core.policy.bundle import MAX_NAMED, PolicyBundle
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.differences import names_keys_of
@@ -239,7 +239,7 @@ def _bodies(
         if isinstance(files, str):
             files = load_source(files if files in SETS else str(folder / files)).files
         yield "policy", PolicyBundle.make("coordinator", (), files).body()
-        yield "policy", PolicyBundle.make("custodian", tuple(declared.members["custodian"]), files).body()
+        yield "policy", PolicyBundle.make("custodian", _bound_by_policy(declared, view), files).body()
     workers = {each.name: each for each in requests if each.role == "worker"}
     if declared.evidence == DEVELOPMENT:
         if roots := sorted({each.text("development_root") for each in workers.values()} - {""}):
@@ -274,6 +274,17 @@ def _bodies(
     _require_own_drill_identity(view.register.admitted("coordinator", "owner", members=members))
     view.require_one_name_each(members)
     yield MEMBERS, members
+
+
+def _bound_by_policy(declared: Declaration, view: OperatorView) -> tuple[str, ...]:
+    """A policy also names the custodians that leave, or have left. The coordinator could withhold their removal."""
+    ids = list(declared.members["custodian"])
+    if roster := view.register.roster:
+        ids += [each.id for each in roster.custodians]
+    if base := view.base(CUSTODIANS_POLICY):
+        with suppress(KeyquorumError):  # no custodian uses such a bundle
+            ids += PolicyBundle.read(base.body).custodians
+    return tuple(dict.fromkeys(ids))[:MAX_NAMED]
 
 
 def _has_withheld_inventory(view: OperatorView, *, again: bool) -> bool:
