@@ -117,10 +117,14 @@ class Listing:
             if by_name:
                 await self._remove_elsewhere(report, sent, what)
 
-    async def remove_earlier(self, header: DataSetHeader) -> None:
-        """Keep a later transfer from bringing back the grants of an earlier identity's data set."""
+    async def remove_earlier(self, header: DataSetHeader) -> bool:
+        """Keep a later transfer from bringing back the grants of an earlier identity's data set.
+
+        Returns whether the owner has inherited it already. Only :meth:`remove` ends its grants then."""
+        what = f"the removal of {header.description.name}"
         with Report(Needs.DECISION, _WHEN_DECIDED) as report:
-            await self._withdraw_ids(report, [removal_id(header.digest)], f"the removal of {header.description.name}")
+            inherited = await self._withdraw_ids(report, [removal_id(header.digest)], what)
+        return header.description.owner_identity in inherited
 
     async def _remove_elsewhere(self, report: Report, sent: DataSetValue, what: str) -> bool:
         """After a transfer, the coordinator could send what has this name under another of the owner's identities.
@@ -271,10 +275,7 @@ class Listing:
         return DataSetValue(owner=about.owner, identity=about.owner_identity, name=about.name, digest="")
 
     async def _inherited(self, reader: PartsReader | None = None) -> list[PublicIdentity]:
-        found = await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
-        # A stale quorum could deny one of them later in this command, so that a removal leaves its grants alone.
-        self._session.inherited.update(found)
-        return found
+        return await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
 
     async def _inherited_for(self, report: Report, entering: asyncio.Task[None] | None = None) -> list[PublicIdentity]:
         """If they cannot be read, the report has that error, and the command goes on without them."""
@@ -354,14 +355,17 @@ class Listing:
                     return
                 await asyncio.sleep(secrets.randbelow(20 << min(attempt, 5)) / 1000)
 
-    async def _withdraw_ids(self, report: Report, ids: Iterable[str], what: str, unlisted: str = "") -> None:
-        """The services with the name ``unlisted`` end too, if they are in no list."""
+    async def _withdraw_ids(
+        self, report: Report, ids: Iterable[str], what: str, unlisted: str = ""
+    ) -> list[PublicIdentity]:
+        """Returns the inherited identities. The services with the name ``unlisted`` end too, if they are in no list."""
         ends = set(ids)
         # The own part waits for nothing from the coordinator.
         own = asyncio.create_task(self._withdraw_under(report, self._owner.identity.public, ends, what, unlisted))
         _, inherited = await asyncio.gather(own, self._inherited_for(report, own))
         for each in inherited:
             await self._withdraw_under(report, each, ends, what)
+        return inherited
 
     async def _withdraw_under(
         self, report: Report, identity: PublicIdentity, ids: set[str], what: str, unlisted: str = ""

@@ -105,10 +105,12 @@ class StorageMethods:
         # The coordinator could delay this command until the data set is pushed again. That registration must win.
         began = self._session.clock()
         if (listing := await Listing.of(self._session)) is not None:
+            is_inherited = False
             if entry.facts.earlier_identity:  # only that identity could change its list
-                await listing.remove_earlier(entry.header)
+                # A stale quorum could deny this transfer in a second answer, so that the grants go on.
+                is_inherited = await listing.remove_earlier(entry.header)
             # The coordinator could delay this command until the caller has inherited the data set, and pushed it.
-            if await is_own(self._session, entry.header.description.owner_identity):
+            if is_inherited or await is_own(self._session, entry.header.description.owner_identity):
                 await listing.remove(entry.header, by_name=name == entry.facts.name)
         await store.remove(entry.header, began)
         return entry.facts

@@ -70,7 +70,8 @@ def plan(
     needed = _needed(drafts, view, now)
     # The first roster with an oldest release is itself the id. So this is the id of the roster that will be in force.
     cluster_id = (needed[0] if needed else register.chain[-1]).roster.cluster_id
-    bodies = [(kind, body, now + _YEAR) for kind, body in _bodies(declared, requests, view, file.parent, again=again)]
+    described = _bodies(declared, requests, view, history, file.parent, again=again)
+    bodies = [(kind, body, now + _YEAR) for kind, body in described]
     drafts = []
     if cluster_id:  # a new custodian finds only changes in the ledger
         bodies = [*_earlier_bodies(view, {kind for kind, _, _ in bodies}, now), *bodies]
@@ -233,13 +234,19 @@ def _roster(
 
 
 def _bodies(
-    declared: Declaration, requests: list[JoinRequest], view: OperatorView, folder: Path, *, again: bool
+    declared: Declaration,
+    requests: list[JoinRequest],
+    view: OperatorView,
+    history: list[Roster],
+    folder: Path,
+    *,
+    again: bool,
 ) -> Iterator[tuple[str, Mapping[str, object]]]:
     if files := declared.policies:
         if isinstance(files, str):
             files = load_source(files if files in SETS else str(folder / files)).files
         yield "policy", PolicyBundle.make("coordinator", (), files).body()
-        yield "policy", PolicyBundle.make("custodian", _bound_by_policy(declared, view), files).body()
+        yield "policy", PolicyBundle.make("custodian", _bound_by_policy(declared, view, history), files).body()
     workers = {each.name: each for each in requests if each.role == "worker"}
     if declared.evidence == DEVELOPMENT:
         if roots := sorted({each.text("development_root") for each in workers.values()} - {""}):
@@ -276,7 +283,7 @@ def _bodies(
     yield MEMBERS, members
 
 
-def _bound_by_policy(declared: Declaration, view: OperatorView) -> tuple[str, ...]:
+def _bound_by_policy(declared: Declaration, view: OperatorView, history: list[Roster]) -> tuple[str, ...]:
     """A policy also names the custodians that leave, or have left. The coordinator could withhold their removal."""
     ids = list(declared.members["custodian"])
     if roster := view.register.roster:
@@ -284,6 +291,10 @@ def _bound_by_policy(declared: Declaration, view: OperatorView) -> tuple[str, ..
     if base := view.base(CUSTODIANS_POLICY):
         with suppress(KeyquorumError):  # no custodian uses such a bundle
             ids += PolicyBundle.read(base.body).custodians
+    # A custodian can have left with a bundle of its own, and the coordinator could let it return to that one.
+    for earlier in reversed(history):
+        if earlier.cluster_id:
+            ids += [each.id for each in earlier.custodians]
     return tuple(dict.fromkeys(ids))[:MAX_NAMED]
 
 

@@ -204,7 +204,9 @@ def analyze(
         rule = load_quorum_document(load_document(read_bytes(quorum, "quorum file"), "quorum document"))
         seats = {}
         for name, where in named:
-            for custodian in (name,) if name else sources[where].custodians:
+            # A bundle of `cluster apply` also names the custodians that have left.
+            present = [each for each in sources[where].custodians if each in rule.ids]
+            for custodian in (name,) if name else present or sources[where].custodians:
                 seats[custodian] = sources[where].policies
         unknown = sorted(set(seats) - set(rule.ids))
         if unknown or not seats:
