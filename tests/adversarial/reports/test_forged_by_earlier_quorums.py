@@ -210,7 +210,7 @@ async def destroyed(scene):
 async def test_a_forged_lock_gets_no_share_of_a_held_result(scene, monkeypatch):
     c, carol, mine = scene.committee, Identity.generate(), RecipientKey.generate()
     await destroyed(scene)
-    manifest = c.manifest(owner="carol", owner_identity=carol.public)
+    manifest = c.manifest(owner="carol", owner_identity=carol.public, options=JobOptions(data={"/data": "a" * 64}))
     job = m.job_id(m.payload(manifest))
     async with connect(scene) as alice, bobs_profile(scene) as bob:
         keys = [await x._session.unlocked("owner") for x in (alice, bob)]

@@ -579,7 +579,8 @@ class Ceremonies:
                 expected=f"a free number up to {last}",
                 actual=again.epoch,
                 next_step="It or a custodian may be lying. Once no one obstructs ceremonies, run `keyquorum key rotate"
-                f" {again.key_id} --epoch {again.epoch}`. If that fails too, more operators may have to sign.",
+                f" {again.key_id} --epoch {again.epoch} --out FILE`, and `keyquorum key send FILE`. If that fails too,"
+                " more operators may have to sign.",
             )
 
     async def _require_decided(self, made: EpochCertificate) -> None:

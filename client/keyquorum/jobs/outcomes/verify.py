@@ -14,6 +14,7 @@ On several machines, steps 2 to 4 hold for each rank, and every leaf and the sta
 
 The artifacts decrypt only with the job's key, and only as artifacts of this signing key. So a worker without the job's
 key cannot make a valid result. The coordinator transports all these documents, but none of the checks relies on it.
+A held result is the exception: it has a key of its own, so only the receipts vouch for it.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from keyquorum.jobs.job import own_manifest
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import (
     Manifest,
@@ -145,6 +147,13 @@ def verify_outcome(
     statement = open_result(outcome.statement, found.signer, job)
     # Only an artifact shows that the signer had the job's key.
     _check_artifacts(statement)
+    if is_held(statement):
+        # Anyone can encrypt a held result.
+        _require_one_roster(outcome, found.binding, found.leaf, roster, made_for)
+        # Stolen keys of an earlier roster could otherwise replace the result of any job.
+        if not found.manifest.options.data_sets:
+            message = "the result is held for review, but the job has no data sets"
+            raise RefusedError(Reason.ARTIFACT, message, details={"job": job})
     verify = partial(verify_release, job=job, owner=owner, roster=roster, made_for=made_for, now=now)
     ranks = (found, *map(verify, outcome.ranks[:MAX_NODES]))
     _check_ranks(ranks, found.manifest.options.nodes)
@@ -215,6 +224,9 @@ def verify_release(
             actual=f"valid receipts of {', '.join(custodians) or 'no custodian'}",
             details={name: str(error) for name, error in doubts.items()},
         )
+    # The coordinator could invent the job of a listed workload, and would then know its key.
+    if manifest.delegate is not None:
+        _require_one_roster(outcome, binding, leaf, roster, made_for)
     # A result from a machine without protection could look as if real hardware had made it.
     _check_development(leaf, evidence)
     return VerifiedRelease(
@@ -279,6 +291,26 @@ def _check_artifacts(statement: ResultStatement) -> None:
             actual=", ".join(sorted(statement.artifacts)) or "nothing",
             details={"job": statement.job_id},
         )
+
+
+def _require_one_roster(outcome: OutcomeBytes, job: JobBinding, leaf: Leaf, present: Roster, made_for: MadeFor) -> None:
+    """Check that the accepted receipts do not need keys of both rosters to be a quorum.
+
+    An attacker can have one custodian's replaced keys and another's present ones, without ever having a quorum.
+    """
+    if made_for.roster.digest == present.digest:
+        return
+    for roster in (present, made_for.roster):
+        custodians, _ = _check_receipts(outcome, job, leaf, (roster,), made_for.quorum)
+        if made_for.quorum.is_qualified(custodians):
+            return
+    raise RefusedError(
+        Reason.NO_QUORUM,
+        "the receipts are a quorum only if replaced keys and new keys count together",
+        expected=f"{made_for.quorum.words()}, all of roster {made_for.roster.version} or all of {present.version}",
+        next_step="Run the job again, and tell the operators: the result may be forged.",
+        details={"job": job.job_id},
+    )
 
 
 def _check_receipts(
