@@ -43,12 +43,17 @@ class Robbed(Site):
         self.old = self._identities()
         super()._run()
 
-    def unpack(self, signers, leaf, index, outcome, artifacts):
-        signing, log = copy.copy(self), self.committee.ledger
+    def receipts_of(self, signers, job, leaf):
+        signing = copy.copy(self)
+        signing.job = job
         nodes = {name: Mock(**{"keystore.identity.return_value": key}) for name, key in signers.items()}
         signing.leaf, signing.committee = leaf, SimpleNamespace(cluster=self.committee.cluster, nodes=nodes)
+        return map(signing._receipt, signers)
+
+    def unpack(self, signers, leaf, index, outcome, artifacts):
+        log = self.committee.ledger
         proof = TlogProof(index, log.inclusion(index).proof, log.cosigned().encode()).encode()
-        receipts = map(signing._receipt, signers)
+        receipts = self.receipts_of(signers, self.job, leaf)
         message = pb.Outcome(**outcome, leaf_proof=proof, receipts=receipts, committee=self.proof())
         sections, path = (message.SerializeToString(), artifacts["log"], artifacts["result"]), self.folder / "r.kqr"
         path.write_bytes(packing._RESULT_MAGIC + b"".join(map(packing.framed, sections)))
@@ -106,5 +111,6 @@ def test_only_a_job_with_data_has_a_held_result(site, keys):
         site.unpack_held(signers)
 
 
-def test_a_result_under_the_jobs_key_opens_with_keys_of_both_rosters(site):
-    assert site.unpack(mixed(site), site.leaf, site.index, site.outcome, site.artifacts) == {}
+def test_a_receipt_of_the_other_roster_does_not_spoil_a_quorum(site):
+    signers = mixed(site) | {"ch-1": site.new["ch-1"]}
+    assert site.unpack(signers, site.leaf, site.index, site.outcome, site.artifacts) == {}

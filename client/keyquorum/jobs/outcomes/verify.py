@@ -224,8 +224,9 @@ def verify_release(
             actual=f"valid receipts of {', '.join(custodians) or 'no custodian'}",
             details={name: str(error) for name, error in doubts.items()},
         )
-    # The coordinator could invent the job of a listed workload, and would then know its key.
-    if manifest.delegate is not None:
+    # Only the receipts vouch for the evidence, and for the job of a listed workload. Release 0.2 took the keys of
+    # both rosters, and its results must still open.
+    if made_for.roster.cluster_id or manifest.delegate is not None:
         _require_one_roster(outcome, binding, leaf, roster, made_for)
     # A result from a machine without protection could look as if real hardware had made it.
     _check_development(leaf, evidence)
