@@ -30,7 +30,7 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.board import BOARD_NAME, MAX_BOARD, by_digest
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.member import make_request
-from keyquorum_runtime.joining.memory import JoiningStore
+from keyquorum_runtime.joining.memory import MAX_PER_SIGNER, JoiningStore
 from keyquorum_runtime.timestamps import utc
 from keyquorum_runtime.tls.certificates import EARLY, TlsIdentity, self_signed
 
@@ -42,7 +42,6 @@ _REQUEST_BYTES: Final = MAX_BOARD // 4
 _LINK_SHARES: Final = 4
 _MEMBER_SHARES: Final = 16
 _MAX_REPLACED: Final = 64
-_MAX_PER_SIGNER: Final = 256
 _LAST_LIST: Final = "members-version"
 _LISTED: Final = "list of members"
 _SENDERS: Final = "senders of requests"
@@ -306,7 +305,7 @@ class Board:
         for name in signers:
             count = sum(name in each.signed_by(roster) for each in counted)
             size = sum(len(each.envelope) for each in others if name in each.signed_by(roster))
-            if count < _MAX_PER_SIGNER and size <= room:
+            if count < MAX_PER_SIGNER and size <= room:
                 return
         raise RefusedError(
             Reason.QUOTA,

@@ -131,6 +131,7 @@ def join(
         elif unattended.present_address(config) == NO_ADDRESS:
             delivery.member.look()
             coordinator = coordinator_address(delivery.register(), delivery.member.board.moved_to)
+            delivery.member.memory.note(joined_at_address=delivery.member.board.moved_to.encode())
             unattended.set_members(directory, connect_to=[coordinator])
         say(f"Custodian {custodian_id} has joined. Accepts documents: {delivery.member.memory.get('accept').decode()}.")
         if not no_start:

@@ -101,6 +101,9 @@ class Member:
         self.shown = self.board.read(self.shown or self.memory.items())
         if self.request.encode() not in self.shown and not self.memory.get("joined"):
             self.board.post(self.request.encode())
+        # The first configuration gets this address, and an honest board must be able to take it back.
+        if self.board.moved_to and not self.memory.get("joined"):
+            self.memory.note(joined_at_address=self.board.moved_to.encode())
         return self.shown
 
     def learn(self, installed: bytes = b"") -> Register:

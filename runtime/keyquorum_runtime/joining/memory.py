@@ -7,20 +7,25 @@ from __future__ import annotations
 
 import sqlite3
 import time
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_core.joining.documents import MAX_DOCUMENT, REFUSAL, Document
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import Sponsor
 from keyquorum_core.operators.roster import peek_roster
 
-__all__ = ["MEMORY", "JoiningStore"]
+__all__ = ["MAX_PER_SIGNER", "MEMORY", "JoiningStore"]
 
 MEMORY: Final = "joining.db"
+MAX_PER_SIGNER: Final = 256
+_PROPOSAL_BYTES: Final = 32 << 20
+"""The operators have equal shares of this, as on the board."""
 _SCHEMA: Final = """
 BEGIN IMMEDIATE;
 CREATE TABLE IF NOT EXISTS notes (name TEXT PRIMARY KEY, value BLOB NOT NULL);
@@ -129,7 +134,8 @@ class JoiningStore:
             requests = register.requests.values() if strangers else [own, *register.admitted()]
             requests = [*requests, *register.admitted(members=keep or {})]
             after = {(1, each) for each in register.settled()}
-            after |= {(0, each.envelope) for each in register.proposals} | {(0, each.encode()) for each in requests}
+            after |= {(0, each.envelope) for each in _proposals_to_store(register, own)}
+            after |= {(0, each.encode()) for each in requests}
             database.executemany("DELETE FROM items WHERE settled = ? AND data = ?", before - after)
             database.executemany("INSERT INTO items VALUES (?, ?)", after - before)
         return register
@@ -153,3 +159,26 @@ class JoiningStore:
                 actual=str(error),
                 next_step="Check the disk and the permissions. If the file is damaged, remove it and join again.",
             ) from None
+
+
+def _proposals_to_store(register: Register, own: JoinRequest) -> Iterator[Document]:
+    """The proposals within their signers' quotas. A member sees the others only while the board shows them.
+
+    A hostile board could show new ones of one operator at each look, and they would outlast it."""
+    roster = register.authority
+    if roster is None or own.role == "coordinator":  # the board checks its quotas before it takes a document
+        yield from register.proposals
+        return
+    room = max(_PROPOSAL_BYTES // len(roster.operators), MAX_DOCUMENT)
+    stored: dict[tuple[str, bool], list[int]] = defaultdict(list)
+    for each in register.proposals:
+        # An operator must never forget what it has signed.
+        is_own = own.role == "operator" and own.person[1] in each.signers
+        if is_own or not each.missing(roster):
+            yield each
+            continue
+        shares = [stored[name, each.kind == REFUSAL] for name in each.signed_by(roster)]
+        if any(len(sizes) < MAX_PER_SIGNER and sum(sizes) + len(each.envelope) <= room for sizes in shares):
+            for sizes in shares:
+                sizes.append(len(each.envelope))
+            yield each

@@ -19,6 +19,7 @@ from keyquorum_runtime.listeners.ports import parse_address
 __all__ = ["coordinator_address", "follow_move", "look_for_move", "with_member"]
 
 _FOLLOWED: Final = "moved to"
+_JOINED_AT: Final = "joined_at_address"
 
 
 def coordinator_address(register: Register, moved_to: str = "") -> str:
@@ -44,8 +45,11 @@ def follow_move(member: Member, file: Path, name: str = "coordinator", *, listed
 
     Each move is written once, so that an address that was set by hand afterwards stays. If ``listed``, the member is a
     list."""
-    address = member.board.moved_to
-    if not address or address.encode() == member.memory.get(_FOLLOWED) or not file.exists():
+    moved_to = member.board.moved_to
+    if not file.exists() or (moved_to and moved_to.encode() == member.memory.get(_FOLLOWED)):
+        return False
+    address = moved_to or _address_before_move(member, file, name)
+    if not address:
         return False
     before = read_bytes(file, file.name).decode(errors="surrogateescape")
     text = with_member(before, name, [address] if listed else address)
@@ -53,8 +57,24 @@ def follow_move(member: Member, file: Path, name: str = "coordinator", *, listed
         data = text.encode(errors="surrogateescape")
         parse_toml(data, file.name)
         replace_file(file.resolve(), data, mode=stat.S_IMODE(file.stat().st_mode))
-    member.memory.note(**{_FOLLOWED: address.encode()})
+    member.memory.note(**{_FOLLOWED: moved_to.encode(), _JOINED_AT: b""})
     return text != before
+
+
+def _address_before_move(member: Member, file: Path, name: str) -> str:
+    """The admitted address, if ``file`` has one that the board no longer names. A hostile board can invent a port."""
+    from_board = {member.memory.get(note).decode() for note in (_FOLLOWED, _JOINED_AT)} - {""}
+    if not from_board or not member.shown:  # a board that is away has taken nothing back
+        return ""
+    present = parse_toml(read_bytes(file, file.name), file.name).rest().get(name)
+    if not any(present in (each, [each]) for each in from_board):  # it was set by hand
+        return ""
+    register = member.memory.peek(member.shown)
+    if not register.admitted("coordinator"):
+        return ""
+    address = coordinator_address(register)
+    # A restored board can have forgotten a true move to the link's host.
+    return address if address.rpartition(":")[0] == member.board.link.address.rpartition(":")[0] else ""
 
 
 def look_for_move(folder: Path, file: Path, name: str = "coordinator", *, listed: bool = False) -> None:
@@ -65,4 +85,4 @@ def look_for_move(folder: Path, file: Path, name: str = "coordinator", *, listed
     except KeyquorumError as error:
         say(f"The coordinator's address in {file.name} stays, because {error.message}.")
     if follow_move(member, file, name, listed=listed):
-        say(f"The coordinator has moved to {member.board.moved_to}.")
+        say(f"The coordinator has moved to {member.board.moved_to or 'its first address'}.")

@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import hashlib
+from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -27,13 +28,13 @@ from tests.adversarial.transitions.test_older_results import Site
 class Robbed(Site):
     """``old`` has the custodians' keys in the roster of the epoch, and ``new`` those in the present one."""
 
-    def __init__(self, folder, data):
+    def __init__(self, folder, data, before_upgrade=False):
         def with_data(settings, _):
             return replace(settings, options=replace(settings.options, data=data))
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(packing, "with_digests", with_data)
-            super().__init__(folder, before_upgrade=False)
+            super().__init__(folder, before_upgrade=before_upgrade)
         self.new = self._identities()
 
     def _identities(self):
@@ -114,3 +115,11 @@ def test_only_a_job_with_data_has_a_held_result(site, keys):
 def test_a_receipt_of_the_other_roster_does_not_spoil_a_quorum(site):
     signers = mixed(site) | {"ch-1": site.new["ch-1"]}
     assert site.unpack(signers, site.leaf, site.index, site.outcome, site.artifacts) == {}
+
+
+def test_a_result_of_an_epoch_from_before_the_upgrade_opens_unless_it_is_held(tmp_path):
+    site = Robbed(tmp_path, {"/data": "a" * 64}, before_upgrade=True)
+    with closing(site.committee):
+        assert site.unpack(mixed(site), site.leaf, site.index, site.outcome, site.artifacts) == {}
+        with pytest.raises(KeyquorumError, match="count together"):
+            site.unpack_held(mixed(site))

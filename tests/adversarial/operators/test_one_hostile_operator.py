@@ -139,7 +139,7 @@ def test_other_line_breaks_in_certificates_are_shown_and_stop_no_node(scene):
 
 @pytest.mark.parametrize(("size", "fit"), [(2_800_000, 2), (1, 5)])
 def test_an_operator_fills_only_its_own_share_of_the_board(scene, monkeypatch, size, fit):
-    monkeypatch.setattr("keyquorum_coordinator.board.store._MAX_PER_SIGNER", 5)
+    monkeypatch.setattr("keyquorum_coordinator.board.store.MAX_PER_SIGNER", 5)
     key = key_of(scene, "per")
     *first, last = (
         sign_bulletin(next_members(scene, kind=f"x{n}", body={"a": "a" * size}), [key]) for n in range(fit + 1)

@@ -126,7 +126,7 @@ def test_a_caller_fills_only_its_share_of_the_room_for_requests(scene, monkeypat
 
 
 def test_refusing_a_flood_leaves_room_and_ends_with_it(scene, monkeypatch):
-    monkeypatch.setattr("keyquorum_coordinator.board.store._MAX_PER_SIGNER", 2)
+    monkeypatch.setattr("keyquorum_coordinator.board.store.MAX_PER_SIGNER", 2)
     olga, per = scene.inbox("olga"), key_of(scene, "per")
     for version in (2, 3):
         olga.refuse(olga.add(sign_bulletin(next_members(scene, version=version), [per])).digest, "flood")

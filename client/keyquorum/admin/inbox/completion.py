@@ -332,7 +332,9 @@ def _asked_admins(status: ClusterStatus) -> Iterator[str]:
         for warning in each.ledger_warnings:
             # A liar could put any command into its warning, and the operator would pass it on.
             if asked := re.search(rf"{_APPROVE} [0-9a-f]{{32}}\b", warning):
-                yield f"The admin of {each.custodian} runs: {asked[0]} --dir DIR"
+                # A custodian that waits for an approval may state nothing, so the hint stays.
+                source = "" if each.verified else " (by the coordinator's word)"
+                yield f"The admin of {each.custodian} runs: {asked[0]} --dir DIR{source}"
 
 
 def _of_ceremony(record: CeremonyRecord) -> str:

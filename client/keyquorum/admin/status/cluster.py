@@ -312,6 +312,7 @@ async def cluster_status(
             unconfirmed=unconfirmed,
             unconfirmed_jobs=message.unconfirmed_jobs,
             max_skew=max_skew,
+            verified=stated is not None,
         )
         + tuple(Finding(False, "collateral", each[:1024]) for each in message.collateral_warnings[:64])
         + tuple(worker_findings(workers)),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 
 from keyquorum.admin.operators.ceremonies import CeremonyRecord
@@ -65,11 +65,12 @@ def find(
     unconfirmed: Sequence[Unconfirmed],
     unconfirmed_jobs: int,
     max_skew: float,
+    verified: bool,
 ) -> tuple[Finding, ...]:
     """All findings, the worst first.
 
     ``version`` is the coordinator's version, ``ending`` has the roster and certificates that end soon, and ``max_skew``
-    is in seconds.
+    is in seconds. ``verified`` says whether custodians were asked to sign their health.
     """
     found = [*of_keys, *(Finding(False, store[:32], why[:512]) for store, why in storage_problems.items())]
     found += [
@@ -81,7 +82,12 @@ def find(
         for each in keys
         if 0 < each.rotates_at < now - _ROTATION_WARNING
     ]
-    found += [finding for each in custodians for finding in _of_custodian(each, version, roster, max_skew)]
+    for custodian in custodians:
+        found += _why_not_serving(custodian)
+        # The coordinator could drop a statement, and give advice in that custodian's name.
+        source = "by the coordinator's word, " if verified and not custodian.verified else ""
+        described = _of_custodian(custodian, version, roster, max_skew)
+        found += [replace(each, text=source + each.text) for each in described]
     if len({each.revocations_version for each in custodians if each.described_at}) > 1:
         newest = max(each.revocations_version for each in custodians)
         behind = [each for each in custodians if each.described_at and each.revocations_version < newest]
@@ -205,11 +211,14 @@ def idle_findings(keys: Sequence[KeyHealth], quorum: Quorum) -> Iterator[Finding
         )
 
 
-def _of_custodian(custodian: CustodianHealth, version: str, roster: RosterHealth, max_skew: float) -> Iterator[Finding]:
+def _why_not_serving(custodian: CustodianHealth) -> Iterator[Finding]:
     if custodian.why:
         last = f" ({custodian.last_error})" if custodian.last_error and custodian.why != "sealed" else ""
         waits = f": {custodian.waits_for}" if custodian.waits_for else ""
         yield Finding(False, custodian.custodian, custodian.why_in_words + waits + last)
+
+
+def _of_custodian(custodian: CustodianHealth, version: str, roster: RosterHealth, max_skew: float) -> Iterator[Finding]:
     if custodian.unheard:
         yield Finding(
             False,

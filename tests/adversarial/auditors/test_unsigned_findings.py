@@ -1,0 +1,26 @@
+"""The coordinator drops what a custodian has signed, and speaks in its name."""
+
+from keyquorum.admin.inbox.completion import _asked_admins
+from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
+from tests.adversarial.reports.test_false_stored_headers import on_wire
+
+__all__ = ["older", "scene"]
+
+
+async def test_an_unsigned_description_is_not_shown_as_the_custodians_word(scene, monkeypatch):
+    def edit(request, answer):
+        if hasattr(answer, "contents"):
+            answer.ClearField("contents")
+        if type(request).__name__ == "ClusterStatusRequest":
+            said = answer.custodians[0].described
+            said.ledger_warnings.append(f"INVENTED: run keyquorum-custodian approve {'a' * 32}")
+            said.operator_recovery.differences.append("INVENTED")
+
+    on_wire(monkeypatch, edit)
+    async with connect(scene) as client:
+        status = await client.status()
+    assert status.verified
+    assert not any(each.verified for each in status.custodians)
+    invented = [each.text for each in status.findings if "INVENTED" in each.text]
+    invented += _asked_admins(status)
+    assert ["by the coordinator's word" in each for each in invented] == [True] * 3
