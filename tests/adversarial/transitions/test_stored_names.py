@@ -182,7 +182,9 @@ async def test_an_heir_removes_a_name_that_is_also_used_for_another_owner(owners
     async with connect(owners.scene) as client:
         listing = await Listing.of(client._session)
         await listing.remove(SimpleNamespace(description=about, digest="a" * 64), by_name=True)
-        assert [(await listing._newest(each)).digest for each in (inherited, other)] == ["", "b" * 64]
+        stated = (await client._session.changes("owner").read([inherited.topic, other.topic])).statements
+        assert [stated.newest(each.topic).means for each in (inherited, other)] == ["", "b" * 64]
+        await fails(Reason.DIGEST, listing._newest(other))  # the coordinator sends only the lists of dora
 
 
 async def test_an_heir_uses_a_name_that_it_has_removed_for_another_owner_and_reads_no_list_of_a_stranger(owners):
