@@ -326,8 +326,7 @@ def test_an_heir_learns_what_was_not_passed_on_and_signs_it_again(own, job, tmp_
         assert read(heir, tmp_path, "scans") == "new"
         with piet.connect("mia") as member:
             assert member.data_set("scans").digest == stored.digest
-            # Only the heir's own list shows that its "notes" are not mia's, and a member may not read that.
-            refused(Reason.DIGEST, member.data_set, "notes")
+            assert member.data_set("notes").digest == heir.data_set("notes").digest
 
 
 def test_only_the_teams_key_removes_a_data_set_that_it_has_not_inherited(own, tmp_path):
