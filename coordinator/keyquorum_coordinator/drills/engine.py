@@ -160,6 +160,8 @@ class Drills:
         self._run: _Run | None = None
         self._runs: dict[str, _Run] = {}
         self._me = secrets.token_hex(16)
+        self._taking = asyncio.Lock()
+        """A drill is stored before it runs. In between, :meth:`resume` would take it for an abandoned one."""
 
     @property
     def settings(self) -> DrillSettings:
@@ -216,8 +218,9 @@ class Drills:
         keys = self._keys()
         order = await self._checked(order, keys)
         now = int(self._with.clock())
-        await self._with.database.write(lambda session: store.begin(session, order, self._me, now))
-        run = self._run = self._runs[order.drill_id] = _Run(order)
+        async with self._taking:
+            await self._with.database.write(lambda session: store.begin(session, order, self._me, now))
+            run = self._run = self._runs[order.drill_id] = _Run(order)
         while len(self._runs) > _KEPT:
             del self._runs[next(iter(self._runs))]
         run.task = asyncio.create_task(self._drive(run, keys, now))
@@ -459,7 +462,8 @@ class Drills:
         now = int(self._with.clock())
         if not await self._with.database.read(lambda session: store.left_alone(session, self._me, now, self.running)):
             return 0
-        left = await self._with.database.write(lambda session: store.take(session, self._me, now, self.running))
+        async with self._taking:
+            left = await self._with.database.write(lambda session: store.take(session, self._me, now, self.running))
         for each in left:
             try:
                 async with self._beating(each.drill_id, lambda: None):

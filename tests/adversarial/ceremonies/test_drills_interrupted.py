@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import secrets
 import time
@@ -166,3 +167,20 @@ async def test_only_a_dead_coordinator_s_drill_is_undone_by_another(
     assert report.outcome is DrillOutcome.INTERRUPTED
     assert await other.resume() == await late.resume() == 0
     assert (await scene.drill("restore")).passed
+
+
+async def test_a_coordinator_does_not_undo_the_drill_that_it_is_starting(scene, monkeypatch):
+    database, looks = scene.running.server.database, []
+    write, starter = database.write, asyncio.current_task()
+
+    async def look_after_the_commit(work):
+        found = await write(work)
+        if asyncio.current_task() is starter and not looks:
+            looks.append(asyncio.create_task(scene.drills.resume()))
+            await asyncio.wait(looks, timeout=1)
+        return found
+
+    monkeypatch.setattr(database, "write", look_after_the_commit)
+    events = [each async for each in scene.drills.run(Order(secrets.token_hex(16), "restore", CANARY))]
+    assert await looks[0] == 0
+    assert DrillReport.verify(events[-1].report, scene.keys.identity.public).passed
