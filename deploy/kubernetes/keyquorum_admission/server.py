@@ -25,6 +25,8 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 __all__ = ["Certificate", "serve"]
 
 _MAX_CONNECTIONS: Final = 256
+_IDLE_SECONDS: Final = 120
+"""Go's clients close an idle connection after 90 seconds. If the webhook closed it first, a review could be lost."""
 _BACKLOG: Final = 128
 _MAX_PEM: Final = 64 << 10
 _log = logger()
@@ -119,6 +121,7 @@ async def serve(listen: ListenConfig, settings: Settings, ready: Callable[[str],
         access_log=False,
         server_header=False,
         limit_concurrency=_MAX_CONNECTIONS,
+        timeout_keep_alive=_IDLE_SECONDS,
         timeout_graceful_shutdown=listen.grace_seconds,
         ssl_context_factory=lambda *_: certificate.context,
     )

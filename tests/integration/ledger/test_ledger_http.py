@@ -46,7 +46,7 @@ async def served(tmp_path: Path) -> AsyncIterator[Served]:
     sequencer = Sequencer(log)
     reader = LedgerReader(sequencer)
     url = await reader.start("127.0.0.1:0")
-    async with httpx.AsyncClient(base_url=url, trust_env=False) as client:
+    async with httpx.AsyncClient(base_url=url, headers={"Connection": "close"}, trust_env=False) as client:
         yield Served(log, sequencer, client)
     await reader.stop()
     await sequencer.close()

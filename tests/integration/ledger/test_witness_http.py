@@ -45,7 +45,9 @@ async def listening(tmp_path: Path) -> AsyncIterator[Listening]:
     reports: list[BaseException] = []
     listener = WitnessListener(scene.witness, lambda method, reference, error: reports.append(error))
     address = await listener.start("127.0.0.1:0")
-    async with httpx.AsyncClient(base_url=f"http://{address}", trust_env=False) as client:
+    async with httpx.AsyncClient(
+        base_url=f"http://{address}", headers={"Connection": "close"}, trust_env=False
+    ) as client:
         yield Listening(scene, listener, client)
     await listener.stop()
     scene.keystore.close()

@@ -222,6 +222,12 @@ def test_many_at_once_get_each_its_own_answer(webhook: Webhook) -> None:
         assert list(pool.map(ask, range(100))) == [f"n-{number}" for number in range(100)]
 
 
+def test_an_idle_connection_stays_open(webhook):
+    stream = webhook.client.get("/healthz").extensions["network_stream"]
+    time.sleep(6)  # Uvicorn's default is five seconds
+    assert not stream.get_extra_info("is_readable")
+
+
 def test_old_tls_is_refused(webhook: Webhook) -> None:
     context = ssl.create_default_context(cafile=str(webhook.folder / "tls.crt"))
     context.maximum_version = ssl.TLSVersion.TLSv1_2

@@ -47,7 +47,9 @@ async def console_of(profile, passphrase, **options):
     said = []
     async with serving(profile, passphrase, said.append, **options):
         origin, code = said[0].split()[-1].split("/#code=")
-        async with httpx.AsyncClient(base_url=origin, headers={"Origin": origin}, trust_env=False, timeout=90) as http:
+        # The server may close an idle connection just as it is used again. Browsers then repeat the request, httpx not.
+        headers = {"Origin": origin, "Connection": "close"}
+        async with httpx.AsyncClient(base_url=origin, headers=headers, trust_env=False, timeout=90) as http:
             token = await http.post("/session", headers={"Authorization": f"Bearer {code}"})
             http.headers["Authorization"] = f"Bearer {token.raise_for_status().text}"
             yield Console(said, http)
