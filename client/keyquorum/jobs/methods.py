@@ -488,12 +488,11 @@ class JobMethods:
             )
         at_hand = to_verify(message).artifacts
         copy = partial(download, connection, job_id, progress=report, until=manifest.not_after, at_hand=at_hand)
-        if is_held(outcome.statement) and not only_log:
-            async with self._downloads:
-                result = await fetch_held(copy, outcome, to_verify(message).decisions, owner)
-        else:
-            key, cached = await self._job_key(connection, outcome, owner, report)
-            async with self._downloads:
+        key, cached = await self._job_key(connection, outcome, owner, report)
+        async with self._downloads:
+            if is_held(outcome.statement) and not only_log:
+                result = await fetch_held(copy, outcome, key, to_verify(message).decisions, owner)
+            else:
                 result = await fetch_result(copy, outcome, key, from_cache=cached, progress=report, only_log=only_log)
         if result.statement.outcome != "completed" or result.exit_code != 0:
             raise JobFailedError(result)

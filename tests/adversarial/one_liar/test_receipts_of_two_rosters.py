@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import hashlib
+import io
 from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
@@ -16,6 +17,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.job.artifact import binding, encrypt_stream
 from keyquorum_core.job.manifest import ArtifactDigest, peek_manifest
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.release.protocol import Leaf
@@ -62,7 +64,7 @@ class Robbed(Site):
         with asyncio.run(packing.unpack(self.folder / "job.kqj", path, *own)) as result:
             return dict(result.files)
 
-    def unpack_held(self, signers):
+    def unpack_held(self, signers, log_key=bytes(32), log=None):
         """The result is made from public values, the ledger's keys and those of ``signers``."""
         committee, envelope, job = self.committee, self.outcome["job"].manifest, self.job.job_id
         manifest = peek_manifest(envelope)
@@ -76,7 +78,8 @@ class Robbed(Site):
         owner = Reviewer(manifest.owner, manifest.owner_identity, manifest.owner_hpke)
         with (self.folder / "held").open("w+b") as sink:
             Holder(job, manifest, [owner], {"answer": 6}, sink).seal(end, {"answer": (answer, 6, False)})
-        artifacts = {"log": bytes(100), "result": (self.folder / "held").read_bytes()}
+        encrypt_stream(log_key, io.BytesIO(b"held"), made := io.BytesIO(), binding(job, "log", end.maker))
+        artifacts = {"log": log or made.getvalue(), "result": (self.folder / "held").read_bytes()}
         for kind, data in artifacts.items():
             end.artifacts[kind] = ArtifactDigest(hashlib.sha256(data).hexdigest(), len(data))
         end.sign(leaf.time)
@@ -106,10 +109,17 @@ def test_one_replaced_key_and_one_present_key_forge_no_result(site):
 def test_only_a_job_with_data_has_a_held_result(site, keys):
     signers = {name: getattr(site, keys)[name] for name in ("is-1", "no-1")}
     if site.has_data:
-        assert site.unpack_held(signers) == {"answer": b"chosen"}
+        assert site.unpack_held(signers, site.key.purpose_key("telemetry")) == {"answer": b"chosen"}
         return
     with pytest.raises(KeyquorumError, match="no data sets"):
         site.unpack_held(signers)
+
+
+@pytest.mark.parametrize("real_log", [False, True], ids=["its own log", "the real worker's log"])
+def test_an_earlier_quorum_without_the_jobs_key_forges_no_held_result(site, real_log):
+    with pytest.raises(KeyquorumError) as caught:
+        site.unpack_held(site.old, log=site.artifacts["log"] if real_log else None)
+    assert caught.value.reason is Reason.ARTIFACT
 
 
 def test_a_receipt_of_the_other_roster_does_not_spoil_a_quorum(site):

@@ -81,7 +81,7 @@ class Site:
         with (folder / "job.kqj").open("rb") as file:
             packed = packing.PackedJob.open(file, None)
         self.job = job = packed.binding
-        key = job.key_from(owner.recipient.open((folder / "job.key").read_bytes(), packing._own_info(job)))
+        self.key = key = job.key_from(owner.recipient.open((folder / "job.key").read_bytes(), packing._own_info(job)))
         worker = SimpleNamespace(recipient=RecipientKey.generate(), identity=Identity.generate())
         evidence = committee.evidence(worker.recipient, worker.identity)
         request = committee.worker_request(evidence, packed.manifest_envelope)

@@ -9,11 +9,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import BinaryIO, Final, cast
 
-from keyquorum.jobs.outcomes.results import Result, ResultFiles
+from keyquorum.cluster.progress import silent
+from keyquorum.jobs.outcomes.results import Result, ResultFiles, fetch_result
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.review import Decision, HeldEnd, Lock, read_frame, read_start
+from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError, printable
 from keyquorum_core.job.artifact import DecryptingReader, binding
@@ -45,8 +47,12 @@ async def download_held(copy: Copy, outcome: VerifiedOutcome, file: BinaryIO) ->
     return lock
 
 
-async def fetch_held(copy: Copy, outcome: VerifiedOutcome, decisions: Sequence[bytes], me: LoadedKeys) -> Result:
-    """Download and open a held result. Raises the errors of :func:`open_held`."""
+async def fetch_held(
+    copy: Copy, outcome: VerifiedOutcome, job_key: DerivedKey, decisions: Sequence[bytes], me: LoadedKeys
+) -> Result:
+    """Download and open a held result as the job's owner. Raises the errors of :func:`open_held`, and ``ARTIFACT``."""
+    # Anyone can encrypt a held result. Only the log shows that its signer had the job's key.
+    (await fetch_result(copy, outcome, job_key, from_cache=False, progress=silent, only_log=True)).close()
     with tempfile.TemporaryFile() as temporary:
         file = cast(BinaryIO, temporary)
         lock = await download_held(copy, outcome, file)

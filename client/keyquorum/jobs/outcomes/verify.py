@@ -14,7 +14,7 @@ On several machines, steps 2 to 4 hold for each rank, and every leaf and the sta
 
 The artifacts decrypt only with the job's key, and only as artifacts of this signing key. So a worker without the job's
 key cannot make a valid result. The coordinator transports all these documents, but none of the checks relies on it.
-A held result is the exception: it has a key of its own, so only the receipts vouch for it.
+The reviewers of a held result lack the job's key, so for them only the receipts vouch.
 """
 
 from __future__ import annotations
