@@ -475,6 +475,7 @@ def new_roster(
     witnesses: tuple[IndependentWitness, ...] = (),
     log_key: LogKeys | None = None,
     oldest_release: str = "",
+    expires_at: int = 0,
 ) -> None:
     """Write the next version of the roster, with all of the committee's operators, to every folder.
 
@@ -497,6 +498,7 @@ def new_roster(
         first_roster=old.cluster_id,
         oldest_release=oldest_release or old.oldest_release,
         issued_at=now - 60,
+        expires_at=expires_at or old.expires_at,
         custodians=tuple(entries.values()),
         quorum=rule or old.quorum,
         operators=tuple(Operator(each.name, each.identity.public) for each in committee.operators),

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import time
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
@@ -72,6 +73,17 @@ async def test_a_console_with_a_read_only_profile_audits_under_the_followed_rost
         while not opening.called:
             await page(console, "activity")
     assert opening.call_args.args[0].roster.digest == scene.committee.roster.digest
+
+
+async def test_a_console_with_a_read_only_profile_ends_with_the_followed_roster(scene, monkeypatch):
+    path, end = await read_only_profile(scene, monkeypatch), scene.committee.roster.expires_at
+    await next_roster(scene, expires_at=end + 100)
+    async with console_of(path, PASSPHRASE) as console:
+        assert "key-1 epoch 1 active verified" in await page(console, "keys")
+        for later, has_ended in ((50, False), (100, True)):
+            for module in ("console.caller", "cluster.profile"):
+                monkeypatch.setattr(f"keyquorum.{module}.time", Mock(wraps=time, time=Mock(return_value=end + later)))
+            assert ("the roster has expired" in (await page(console, "keys")).lower()) is has_ended
 
 
 @asynccontextmanager

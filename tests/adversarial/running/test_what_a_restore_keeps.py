@@ -114,3 +114,14 @@ def test_a_refused_log_with_the_same_origin_stops_no_later_restore(scene):
             approve(node, "lost-custodian")
     assert not vouch(c)
     assert serving(c) == set(c.ids)
+
+
+def test_a_restore_can_be_repeated_after_a_crash(scene):
+    c = scene.committee
+    backup = restoring.back_up(c, ME)
+    c.close()
+    restoring.restored(c, ME, backup)
+    left = c.directory(ME).rename(c.directory(ME).with_name(f"{ME}.init"))  # all is written, but not yet renamed
+    restoring.restored(c, ME, backup)
+    assert not left.exists()
+    assert load_config(c.directory(ME)).id == ME
