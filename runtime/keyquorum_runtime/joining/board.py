@@ -55,7 +55,8 @@ class BoardClient:
                 host, _, port = answer.moved_to.rpartition(":")
                 # The board could send its members to other machines. So only a link can name a new host.
                 same = host == self.link.address.rpartition(":")[0] and re.fullmatch("[0-9]{1,5}", port)
-                self.moved_to = answer.moved_to if same and 0 < int(port) <= 65535 else ""
+                # With a leading zero, the address in a configuration would differ, and look as if it was set by hand.
+                self.moved_to = f"{host}:{int(port)}" if same and 0 < int(port) <= 65535 else ""
                 items |= by_digest(answer.items)
                 items = {digest: items[digest] for digest in answer.listed if digest in items}
                 if sum(map(len, items.values())) > MAX_BOARD:

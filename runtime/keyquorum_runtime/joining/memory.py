@@ -171,10 +171,11 @@ def _proposals_to_store(register: Register, own: JoinRequest) -> Iterator[Docume
         return
     room = max(_PROPOSAL_BYTES // len(roster.operators), MAX_DOCUMENT)
     stored: dict[tuple[str, bool], list[int]] = defaultdict(list)
+    # An operator must never forget what it has signed. A refusal lasts only as long as the refused document.
+    signed = [each for each in register.proposals if own.role == "operator" and own.person[1] in each.signers]
+    kept = {each.digest for each in signed} | {each.body["refused"] for each in signed if each.kind == REFUSAL}
     for each in register.proposals:
-        # An operator must never forget what it has signed.
-        is_own = own.role == "operator" and own.person[1] in each.signers
-        if is_own or not each.missing(roster):
+        if each.digest in kept or not each.missing(roster):
             yield each
             continue
         shares = [stored[name, each.kind == REFUSAL] for name in each.signed_by(roster)]

@@ -6,7 +6,7 @@ A status, the console, the metrics and the alerts all take their dates, and the 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Protocol
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -67,6 +67,8 @@ class CalendarEntry:
     then: str
     remedy: str
     custodians: tuple[str, ...] = ()
+    verified: bool = field(default=False, compare=False)
+    """Whether the client has checked it, or custodians have signed it. Otherwise it can be the coordinator's word."""
 
     @staticmethod
     def read(said: pb.End) -> CalendarEntry:
@@ -94,7 +96,7 @@ class CalendarEntry:
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
         texts = {"kind": self.kind, "what": self.what, "then": self.then, "remedy": self.remedy}
-        return {"at": self.at, **texts, "custodians": list(self.custodians)}
+        return {"at": self.at, **texts, "custodians": list(self.custodians), "verified": self.verified}
 
 
 def messages(entries: Iterable[CalendarEntry]) -> list[pb.End]:

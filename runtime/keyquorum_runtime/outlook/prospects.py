@@ -87,6 +87,11 @@ class Prospect:
         return self.state == "works"
 
     @property
+    def verified(self) -> bool:
+        """Whether custodians' signatures prove the state. The coordinator can invent a failure, and its subject."""
+        return self.works or (self.state == "ended" and not self.unconfirmed_by)
+
+    @property
     def label(self) -> str:
         """Its name in a sentence, such as ``service alice/model``."""
         if self.kind == "grant":
@@ -108,10 +113,14 @@ def own_ends(prospects: Iterable[Prospect]) -> Iterator[CalendarEntry]:
             continue
         if each.kind == "grant":
             remedy = f"{each.owner} runs `keyquorum grant create {each.name} --to {each.grantee}` with the same limits."
-            yield CalendarEntry(each.not_after, "grant", each.label, "its jobs cannot open the data", remedy)
+            yield CalendarEntry(
+                each.not_after, "grant", each.label, "its jobs cannot open the data", remedy, verified=each.verified
+            )
         elif each.kind == "service":
             remedy = f"{each.owner} runs `keyquorum service update DIR --until 90d`."
-            yield CalendarEntry(each.not_after, "service", each.label, "its agents stop it", remedy)
+            yield CalendarEntry(
+                each.not_after, "service", each.label, "its agents stop it", remedy, verified=each.verified
+            )
 
 
 class Verdict(NamedTuple):
@@ -129,7 +138,7 @@ class Verdict(NamedTuple):
         if refusal:
             return Verdict(f"the coordinator admits nothing: {refusal[:300]}", "See `keyquorum cluster calendar`.")
         until, end = min(((each.at, f"{each.what} ends") for each in ends if each.kind == "document"), default=(0, ""))
-        return Verdict("", until=until, end=end)
+        return Verdict("", until=until, end=end and f"{end} (the coordinator's word)")
 
 
 _PENDING: Final = Verdict("it has not judged it yet", "Run `keyquorum cluster status` again in a minute.")

@@ -21,6 +21,5 @@ async def test_an_unsigned_description_is_not_shown_as_the_custodians_word(scene
         status = await client.status()
     assert status.verified
     assert not any(each.verified for each in status.custodians)
-    invented = [each.text for each in status.findings if "INVENTED" in each.text]
-    invented += _asked_admins(status)
-    assert ["by the coordinator's word" in each for each in invented] == [True] * 3
+    assert [each.verified for each in status.findings if "INVENTED" in each.text] == [False] * 2
+    assert ["by the coordinator's word" in each for each in _asked_admins(status)] == [True]

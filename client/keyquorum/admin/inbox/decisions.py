@@ -198,6 +198,8 @@ class Inbox:
             self._decide(digest, b"refused")
             if item.kind == REQUEST:  # the register keeps neither a stranger's request nor its refusal
                 self._member.memory.note(**{f"refusal {digest}": signed})
+            else:  # the document can be beyond its author's quota, and so not stored yet
+                self._member.memory.learn([view.documents[digest].envelope, signed])
             try:
                 self._send(signed)
             except StateError:

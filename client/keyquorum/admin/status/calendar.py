@@ -22,6 +22,8 @@ def icalendar(entries: Iterable[CalendarEntry], cluster: str, now: int) -> bytes
     for each in entries:
         summary = _text(f"keyquorum {cluster}: {each.what} ends")
         source = f" Reported by {', '.join(each.custodians)}." if each.custodians else ""
+        if not each.verified:
+            source += " This is the coordinator's word."
         details = _text(f"From then on, {each.then}. {each.remedy}{source}")
         # Importing a later export updates this event, instead of adding it again.
         uid = hashlib.sha256(repr((cluster, each.kind, each.what, each.at)).encode()).hexdigest()[:32]

@@ -258,7 +258,7 @@ async def cluster_status(
         )
     callers = [of_expiry(own_expiry(each.tls), "caller") for each in (profile.owner, profile.operator) if each]
     reported = [*message.ends[:256], *message.delegation_ends[:MAX_DELEGATION_ENDS]]
-    more = [*judged.ends, *map(CalendarEntry.read, reported), *callers]
+    more = [*judged.ends, *map(CalendarEntry.read, reported), *(replace(each, verified=True) for each in callers)]
     calendar = calendar_of(profile.roster, custodians, keys, more)
     in_roster = set(of_roster(profile.roster))  # `ending` has their findings
     others = [each for each in calendar if each.kind not in ("roster", "certificate") or each not in in_roster]
@@ -312,7 +312,6 @@ async def cluster_status(
             unconfirmed=unconfirmed,
             unconfirmed_jobs=message.unconfirmed_jobs,
             max_skew=max_skew,
-            verified=stated is not None,
         )
         + tuple(Finding(False, "collateral", each[:1024]) for each in message.collateral_warnings[:64])
         + tuple(worker_findings(workers)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum_core.operators.roster import Roster
@@ -21,4 +22,7 @@ def calendar_of(
         if key.record is not None and (key.active or key.retired_at)
     )
     reported = joined({each.custodian: each.ends for each in custodians})
-    return in_order([*of_roster(roster), *reported, *of_epochs(epochs), *more])
+    pinned = [replace(each, verified=True) for each in of_roster(roster)]
+    stated = all(key.verified for key in keys)
+    of_keys = [replace(each, verified=stated) for each in of_epochs(epochs)]
+    return in_order([*pinned, *reported, *of_keys, *more])

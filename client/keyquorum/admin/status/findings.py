@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cache
 
 from keyquorum.admin.operators.ceremonies import CeremonyRecord
@@ -41,10 +41,18 @@ class Finding:
     critical: bool
     about: str
     text: str
+    verified: bool = False
+    """Whether all of it is from this machine or from custodians' signatures. Otherwise the coordinator can have
+    invented it, or caused it by withholding statements."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
-        return {"severity": "critical" if self.critical else "warning", "about": self.about, "text": self.text}
+        return {
+            "severity": "critical" if self.critical else "warning",
+            "about": self.about,
+            "text": self.text,
+            "verified": self.verified,
+        }
 
 
 def find(
@@ -65,12 +73,11 @@ def find(
     unconfirmed: Sequence[Unconfirmed],
     unconfirmed_jobs: int,
     max_skew: float,
-    verified: bool,
 ) -> tuple[Finding, ...]:
     """All findings, the worst first.
 
     ``version`` is the coordinator's version, ``ending`` has the roster and certificates that end soon, and ``max_skew``
-    is in seconds. ``verified`` says whether custodians were asked to sign their health.
+    is in seconds.
     """
     found = [*of_keys, *(Finding(False, store[:32], why[:512]) for store, why in storage_problems.items())]
     found += [
@@ -78,27 +85,31 @@ def find(
             False,
             f"rotation of {each.key_id}",
             f"it was due at {utc(each.rotates_at)} UTC. An operator can run: keyquorum key rotate {each.key_id}",
+            verified=each.verified,
         )
         for each in keys
         if 0 < each.rotates_at < now - _ROTATION_WARNING
     ]
     for custodian in custodians:
         found += _why_not_serving(custodian)
-        # The coordinator could drop a statement, and give advice in that custodian's name.
-        source = "by the coordinator's word, " if verified and not custodian.verified else ""
-        described = _of_custodian(custodian, version, roster, max_skew)
-        found += [replace(each, text=source + each.text) for each in described]
+        found += _of_custodian(custodian, version, roster, max_skew)
     if len({each.revocations_version for each in custodians if each.described_at}) > 1:
         newest = max(each.revocations_version for each in custodians)
         behind = [each for each in custodians if each.described_at and each.revocations_version < newest]
         # A custodian that is away may have read the list after its last description.
         verb = "has not reached" if all(each.reachable for each in behind) else "may not have reached"
         names = ", ".join(each.custodian for each in behind)
-        found.append(Finding(False, "revocations", f"version {newest} {verb} {names}"))
+        signed = all(each.verified for each in custodians if each.described_at)
+        found.append(Finding(False, "revocations", f"version {newest} {verb} {names}", verified=signed))
     if not roster_pinned:
         found.append(Finding(False, "roster", "the coordinator has another roster than this profile"))
     found += [
-        Finding(False, each.label, ("" if each.label == "roster" else "its TLS certificate ") + each.says(now))
+        Finding(
+            False,
+            each.label,
+            ("" if each.label == "roster" else "its TLS certificate ") + each.says(now),
+            verified=True,
+        )
         for each in ending
     ]
     if abs(coordinator_skew_ms) > 1000 * max(max_skew, 2):  # the coordinator reports its time in whole seconds
@@ -134,6 +145,7 @@ def find(
             False,
             f"data key {each.name} of {each.key_id} epoch {each.epoch}",
             f"not confirmed. Keep the original data, and run: keyquorum data confirm {' '.join(each.files)}",
+            verified=True,
         )
         for each in unconfirmed
     ]
@@ -155,27 +167,35 @@ def outlook_findings(
     stopped = quorum.is_qualified([each.custodian for each in serving]) and not quorum.is_qualified(for_workers)
     for why in sorted({each.refuses_workers for each in serving} - {""}):
         names = ", ".join(each.custodian for each in serving if each.refuses_workers == why)
-        yield Finding(stopped, "workers", f"they get no keys from {names}: {why}")
+        signed = all(each.verified for each in serving)
+        yield Finding(stopped, "workers", f"they get no keys from {names}: {why}", verified=signed)
     if held := [f"{each.custodian} ({each.quarantines})" for each in custodians if each.quarantines]:
         step = "Their admins run: keyquorum-custodian quarantine list"
-        yield Finding(False, "quarantine", f"these custodians refuse some workers: {', '.join(held)}. {step}")
+        signed = all(each.verified for each in custodians if each.quarantines)
+        yield Finding(
+            False, "quarantine", f"these custodians refuse some workers: {', '.join(held)}. {step}", verified=signed
+        )
     if quarantined:
         names, step = ", ".join(each[:128] for each in quarantined), "Its admin runs: keyquorum-coordinator worker list"
         yield Finding(False, "quarantine", f"the coordinator gives no jobs to {names}. {step}")
     near = [each for each in calendar if each.kind not in _REPORTED_ELSEWHERE and each.is_near(now)]
     unnamed = set([each for each in near if each.kind == "delegation"][_NAMED_DELEGATIONS:])
-    yield from (Finding(False, each.what, each.says(now)) for each in near if each not in unnamed)
+    yield from (
+        Finding(False, each.what, each.says(now), verified=each.verified) for each in near if each not in unnamed
+    )
     if unnamed:
         yield Finding(False, "delegations", f"{len(unnamed)} more end soon. See `keyquorum cluster calendar`")
     if trusting := [each.custodian for each in custodians if each.trusts_development_hardware]:
         text = f"it is trusted by {', '.join(trusting)}, and protects nothing. Never use it with real data"
-        yield Finding(False, "simulated hardware", text)
+        signed = all(each.verified for each in custodians if each.trusts_development_hardware)
+        yield Finding(False, "simulated hardware", text, verified=signed)
 
 
 def key_findings(key: KeyHealth) -> Iterator[Finding]:
     """The findings about one epoch."""
     about = f"{key.key_id} epoch {key.epoch}"
     survival, problem = key.survival, key.problem
+    signed = key.verified and not key.lacking  # the coordinator can invent an outage
     if survival is None:
         said = f"{problem.reason}: {problem.message}" if problem is not None else "its certificate is missing"
         yield Finding(key.active, about, said)
@@ -183,12 +203,19 @@ def key_findings(key: KeyHealth) -> Iterator[Finding]:
         without = ", ".join(f"{name} ({why})" for name, why in key.lacking.items())
         yield Finding(key.active and not key.canary, about, f"it has no quorum without {without}")
     elif not survival.losses:
-        yield Finding(False, about, f"it can lose no custodian: it needs each of {', '.join(survival.indispensable)}")
+        yield Finding(
+            False,
+            about,
+            f"it can lose no custodian: it needs each of {', '.join(survival.indispensable)}",
+            verified=signed,
+        )
     if survival is not None and survival.quorum and survival.losses and not survival.jurisdiction_losses:
         needed = ", ".join(survival.indispensable_jurisdictions)
-        yield Finding(False, about, f"it can lose no jurisdiction: it needs each of {needed}")
+        yield Finding(False, about, f"it can lose no jurisdiction: it needs each of {needed}", verified=signed)
     if key.stale:
-        yield Finding(False, about, f"these custodians lack it and need a repair: {', '.join(key.stale)}")
+        yield Finding(
+            False, about, f"these custodians lack it and need a repair: {', '.join(key.stale)}", verified=key.verified
+        )
 
 
 def idle_findings(keys: Sequence[KeyHealth], quorum: Quorum) -> Iterator[Finding]:
@@ -201,6 +228,7 @@ def idle_findings(keys: Sequence[KeyHealth], quorum: Quorum) -> Iterator[Finding
                 key.key_id,
                 "it takes no new jobs and no new data, because the custodians or their rule have changed. An operator"
                 f" must run: keyquorum key rotate {key.key_id} --fresh",
+                verified=key.verified,
             )
     for key_id in sorted({key.key_id for key in keys if key.verified} - {key.key_id for key in keys if key.active}):
         yield Finding(
@@ -215,7 +243,12 @@ def _why_not_serving(custodian: CustodianHealth) -> Iterator[Finding]:
     if custodian.why:
         last = f" ({custodian.last_error})" if custodian.last_error and custodian.why != "sealed" else ""
         waits = f": {custodian.waits_for}" if custodian.waits_for else ""
-        yield Finding(False, custodian.custodian, custodian.why_in_words + waits + last)
+        yield Finding(
+            False,
+            custodian.custodian,
+            custodian.why_in_words + waits + last,
+            verified=custodian.state_is_signed and not last,
+        )
 
 
 def _of_custodian(custodian: CustodianHealth, version: str, roster: RosterHealth, max_skew: float) -> Iterator[Finding]:
@@ -224,6 +257,7 @@ def _of_custodian(custodian: CustodianHealth, version: str, roster: RosterHealth
             False,
             custodian.custodian,
             f"returned from a backup without the testimony of {', '.join(custodian.unheard)}",
+            verified=custodian.verified,
         )
     if abs(custodian.clock_skew_ms) > 1000 * max_skew:
         yield Finding(
@@ -233,15 +267,18 @@ def _of_custodian(custodian: CustodianHealth, version: str, roster: RosterHealth
         )
     if custodian.roster_digest and custodian.roster_digest != roster.digest:
         yield Finding(
-            False, custodian.custodian, f"has roster version {custodian.roster_version}, not {roster.version}"
+            False,
+            custodian.custodian,
+            f"has roster version {custodian.roster_version}, not {roster.version}",
+            verified=custodian.verified,
         )
     if custodian.version not in ("", version):
         text = f"runs version {custodian.version}, the coordinator {version}: ceremonies may wait for the upgrade"
         yield Finding(False, custodian.custodian, text)
     for warning in custodian.ledger_warnings:
-        yield Finding(False, custodian.custodian, f"tells its admin: {warning}")
+        yield Finding(False, custodian.custodian, f"tells its admin: {warning}", verified=custodian.verified)
     if custodian.operator_recovery is not None:
-        yield Finding(False, custodian.custodian, _announced(custodian.operator_recovery))
+        yield Finding(False, custodian.custodian, _announced(custodian.operator_recovery), verified=custodian.verified)
 
 
 def _announced(recovery: OperatorRecovery) -> str:

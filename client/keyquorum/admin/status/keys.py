@@ -168,7 +168,7 @@ def known_to_have_ended(profile: Profile, keys: Sequence[KeyHealth]) -> dict[tup
     active = [key for key in keys if key.active and key.record]
     ended = profile.last_ended([key.key_id for key in active])
     return {
-        (key.key_id, key.epoch): Finding(False, f"{key.key_id} epoch {key.epoch}", text)
+        (key.key_id, key.epoch): Finding(False, f"{key.key_id} epoch {key.epoch}", text, verified=True)
         for key in active
         if key.epoch <= ended[key.key_id]
     }

@@ -33,4 +33,5 @@ class Stated(HeldEpochs):
         signed.health.reachable = True
         found = custodian_health(entry, signed, now)
         why = found.why or ("" if entry.id in self._current else self._problems[entry.id])
-        return replace(found, why=why, holds=self.lists[self.list_of[entry.id]].holds, verified=True)
+        ends = tuple(replace(each, verified=True) for each in found.ends)
+        return replace(found, why=why, ends=ends, holds=self.lists[self.list_of[entry.id]].holds, verified=True)

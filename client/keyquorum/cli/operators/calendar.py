@@ -48,7 +48,8 @@ def calendar(
         for each in entries:
             left = f"in {span(each.at - status.now)}" if status.now < each.at else "ENDED"
             where = f" ({', '.join(each.custodians)})" if each.custodians else ""
-            output.line(f"{moment(each.at)}  {left:<10} {each.what}{where}")
+            source = "" if each.verified else " (the coordinator's word)"
+            output.line(f"{moment(each.at)}  {left:<10} {each.what}{where}{source}")
             output.line(f"    Then {each.then}. {each.remedy}")
 
 

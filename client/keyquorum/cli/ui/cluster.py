@@ -71,32 +71,33 @@ class _Folded:
 
 
 def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[RenderableType]:
-    state = Text(status.headline, style="green" if status.healthy else "bold red")
-    yield Text.assemble(f"{utc(status.now)} UTC · ", state, f" · coordinator {_inline(status.version)}")
+    star = "*" if status.verified else ""
+    # The coordinator can invent any failure.
+    state = Text(status.headline + ("" if status.healthy else star), style="green" if status.healthy else "bold red")
+    yield Text.assemble(f"{utc(status.now)} UTC · ", state, f" · coordinator {_inline(status.version)}{star}")
     roster, ledger = status.roster, status.ledger
     vouched = f"cosigned {span(status.now - ledger.witnessed_at)} ago" if ledger.witnessed_at else "not cosigned"
     yield Text(
         f"roster {roster.version}, expires in {span(roster.expires_at - status.now)} · ledger {ledger.size} leaves,"
-        f" {vouched}{'*' * status.verified}",
+        f" {vouched}{star}",
         style="dim",
     )
     yield _table(
         ("jurisdiction", "serving", "if it is lost"), [_jurisdiction(status, name) for name in status.jurisdictions]
     )
-    star = "*" if status.verified else ""
     yield _table(
         ("custodian", "", "state", f"circuit{star}", f"p95{star}", f"skew{star}", "epochs"),
         [_custodian(each, star) for each in status.custodians],
     )
+    unsigned = {each.custodian for each in status.custodians if status.verified and not each.state_is_signed}
     yield _table(
         ("key", "epoch", "state", "age", "rotates", "serving", "can lose"),
-        [_key(key, status.now, "" if key.verified else star) for key in _shown(status.keys)],
+        [_key(key, status.now, "" if key.verified else star, unsigned) for key in _shown(status.keys)],
     )
     if len(status.keys) > _ROWS:
         yield Text(f"{len(status.keys) - _ROWS} more epochs, which can lose at least as many: see --json", style="dim")
     if status.prospects and everything:
-        unsigned = {each.custodian for each in status.custodians if not each.verified}
-        verdicts = [_prospect(each, star if unsigned & each.refusals.keys() else "") for each in status.prospects]
+        verdicts = [_prospect(each, "" if each.verified else star) for each in status.prospects]
         yield _table(("would it work?", "now", "can lose", "stops (UTC), or why not"), verdicts)
     elif status.prospects:
         kinds = groupby(status.prospects, lambda each: each.kind)
@@ -120,8 +121,11 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
         passed = [f"{_inline(each.kind)} {_ago(status.now, each.last_passed)}" for each in status.drills]
         yield Text.assemble((f"last passed drills{star}: ", "bold"), ", ".join(passed))
     for finding in _merged(status):
-        mark = Text("! ", style="bold red") if finding.critical else Text("· ", style="yellow")
-        yield Text.assemble(mark, (_inline(finding.about), "bold"), f": {_inline(finding.text)}")
+        mark = Text("!", style="bold red") if finding.critical else Text("·", style="yellow")
+        # The star is first, so that a long text cannot push it out of sight.
+        yield Text.assemble(
+            mark, "" if finding.verified else star, " ", (_inline(finding.about), "bold"), f": {_inline(finding.text)}"
+        )
     if status.not_promised:
         lead = "Some" if status.verified else "The roster names no oldest release, so some"
         yield Text(f"{lead} promises do not hold yet:", style="yellow")
@@ -142,7 +146,7 @@ def _prospects(kind: str, prospects: Sequence[Prospect], now: int) -> Sequence[T
     """One row for all of a kind. The findings name those that need attention."""
     working = [each for each in prospects if each.works]
     failing = any(each.state in ("fails", "unknown") for each in prospects)
-    count = Text(f"{len(working)} of {len(prospects)}", style="bold red" if failing else "green")
+    count = Text(f"{len(working)} of {len(prospects)}{'*' * failing}", style="bold red" if failing else "green")
     if not working:
         return Text(_PLURALS[kind]), count, Text("-"), Text("-")
     losses, first = min(each.losses for each in working), min(working, key=lambda each: each.stops_at)
@@ -186,9 +190,10 @@ def _jurisdiction(status: ClusterStatus, name: str) -> Sequence[Text]:
     lost = f"no quorum left for {', '.join(needing)}" if needing else "every key still has a quorum"
     if without and not needing:
         lost = "every other key still has a quorum"
+    star = "*" if status.verified and not all(each.state_is_signed for each in members) else ""
     return (
         Text(name),
-        Text(f"{serving} of {len(members)}", style="" if serving == len(members) else "yellow"),
+        Text(f"{serving} of {len(members)}{star}", style="" if serving == len(members) else "yellow"),
         Text(_inline(lost), style="yellow" if needing else ""),
     )
 
@@ -206,7 +211,7 @@ def _custodian(each: CustodianHealth, star: str) -> Sequence[Text]:
     )
 
 
-def _key(key: KeyHealth, now: int, star: str) -> Sequence[Text]:
+def _key(key: KeyHealth, now: int, star: str, unsigned: set[str]) -> Sequence[Text]:
     survival, record = key.survival, key.record
     if survival is None or record is None:
         return (
@@ -223,7 +228,7 @@ def _key(key: KeyHealth, now: int, star: str) -> Sequence[Text]:
         losses = Text(f"{_any(survival.losses)}; {countries} jurisdiction", style=style)
         if survival.jurisdiction_losses > 1:
             losses.append("s")
-    serving = f"{len(survival.serving)} of {len(record.quorum.ids)}"
+    serving = f"{len(survival.serving)} of {len(record.quorum.ids)}" + ("*" if unsigned & key.lacking.keys() else "")
     canary = " (canary)" if key.canary else ""
     return (
         Text(_inline(key.key_id) + canary),
