@@ -48,6 +48,7 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 __all__ = ["Listing", "has_ended", "ledger_report", "revocation_report", "with_entry"]
 
 _ATTEMPTS: Final = 12
+_ENDS_TO_CHECK: Final = 16
 _WHEN_DECIDED: Final = "Repeat the command when the missing custodians are back. Until then, the rights may go on."
 _Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue, Delegations)
 _Listed = TypeVar("_Listed", ListedGrant, ListedService, Delegation)
@@ -189,6 +190,14 @@ class Listing:
                 report.require(Needs.DECISION, "Repeat the command when the missing custodians are back.")
             await self._update(report, sent, change, f"grant {grant.id}", [*marks, latest], adds=grant.id)
         return report.decided, (*ending, *outdated)
+
+    async def surely_ended(self, header: DataSetHeader, ids: Sequence[str]) -> set[str]:
+        """Those of these grants whose end the custodians state as certain. It checks only the first few."""
+        marks = {ended(header.description.owner_identity, each): each for each in ids[:_ENDS_TO_CHECK]}
+        if not marks:
+            return set()
+        stated = (await self._changes.read(marks)).statements
+        return {each for mark, each in marks.items() if stated.newest(mark).digest and is_certain(stated, mark)}
 
     async def grants_to(self, data: str, to: str) -> list[ListedGrant]:
         """The grants to this owner that may not have ended, of the data set with this name or digest."""

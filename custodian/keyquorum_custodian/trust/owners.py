@@ -208,7 +208,8 @@ class Owners:
                 "this custodian does not know the manifest's owner",
                 expected="an owner that this custodian's admin added",
                 actual=name[:64],
-                next_step="Ask the custodian's admin to run `keyquorum-custodian owner add`.",
+                next_step="Ask the custodian's admin to run `keyquorum-custodian owner add`."
+                " If this owner was removed on purpose, revoke the grants to it instead.",
             )
         self._require_standing(name)
         return found

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from prometheus_client import CollectorRegistry
 
+from keyquorum.cli.owners.grant import list_grants
 from keyquorum.jobs.reviews import methods
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
@@ -56,6 +57,37 @@ def test_a_grant_that_goes_on_is_not_reported_as_replaced(room, caplog, differs)
     assert (new.state, new.replaces) == ("active", ())
     assert "replaces grant" not in caplog.text
     assert copied(room, leaky) == b"Patient of ward"
+
+
+def test_a_revoked_grant_is_not_reported_as_replaced(room, caplog):
+    pushed(room, "again")
+    create = partial(room.ward.grant_create, "again", to="alice", until="1d")
+    room.ward.grant_revoke(create().id)
+    second = create()
+    assert second.replaces == ()
+    assert "replaces grant" not in caplog.text
+    # The coordinator's word alone hides nothing.
+    room.sql("UPDATE grants SET revoked = 1 WHERE grant_id = ?", second.id)
+    assert {each.id: each.state for each in room.ward.grants()}[second.id] == "revoked"
+    assert create().replaces == (second.id,)
+
+
+def test_the_list_shows_which_grant_gives_the_plaintext(room, capsys):
+    for decrypt in (False, True):
+        room.clinic.grant_create("set", to="ward", until="1d", decrypt=decrypt)
+        list_grants(room.profiles["clinic"])
+        assert ("decrypt  allowed on ward's own machine" in capsys.readouterr().out) is decrypt
+
+
+def test_a_short_id_is_refused_with_the_way_to_the_whole_one(room):
+    assert "keyquorum grant list" in refused(Reason.MALFORMED, room.ward.grant_revoke, "abcd1234").next_step
+    assert "keyquorum key ceremonies" in refused(Reason.NOT_FOUND, room.lab.ceremony_cancel, "abcd1234").next_step
+
+
+def test_the_status_advises_to_revoke_a_grant_to_a_removed_owner(room):
+    grant = room.clinic.grant_create("set", to="gone", until="1d", identity="ab" * 32)
+    assert "removed on purpose, revoke the grants to it" in str(room.clinic.status().prospects)
+    room.clinic.grant_revoke(grant.id)
 
 
 @pytest.mark.parametrize("back", [0, 1])

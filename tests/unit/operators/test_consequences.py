@@ -123,7 +123,15 @@ def test_a_removal_needs_force_and_the_cosigner_sees_why(planner):
     assert [each.title for each in scene.inbox("per").items()] == ["request of owner bob"]
     assert "Signatures missing: 1" in planner.command("apply", "--yes", "--force")
     assert "nothing was signed" not in planner.command("apply", "--yes")
-    assert "! BREAKS grant\n! BREAKS job\n    Each needs owner mallory, who is removed" in scene.client("per", "sign")
+    shown = scene.client("per", "sign")
+    for label in ("grant", "job"):
+        assert f"! BREAKS {label}\n    It needs owner mallory, who is removed" in shown
+
+
+@pytest.mark.parametrize(("stays", "advice"), [("alice", "grant revoke"), ("mallory", "identity transfer")])
+def test_a_transfer_saves_a_grant_only_if_the_datas_owner_leaves(planner, stays, advice):
+    [grant] = [each for each in planner.found(owners=planner.scene.words(stays)) if each.label == "grant"]
+    assert advice in grant.effect
 
 
 def test_an_order_to_destroy_names_what_is_lost(planner):

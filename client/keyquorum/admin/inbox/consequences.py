@@ -15,6 +15,7 @@ from keyquorum_core.survival import survival
 __all__ = ["consequences"]
 
 _HAND_OVER: Final = "First hand it over with `keyquorum identity transfer --to HEIR`"
+_REVOKE: Final = "A grant does not pass to the grantee's heir. The data's owner first runs `keyquorum grant revoke`"
 _REWRAP: Final = "When the key has its next epoch, the data's owner runs `keyquorum data rewrap`"
 _MOVE: Final = {
     "data": _REWRAP,
@@ -108,9 +109,10 @@ class _Judge:
     def _breaks(self, thing: Holding) -> Iterator[str]:
         before, after = self._before, self._after
         yield from (lost for each in thing.epochs if (lost := self._epochs.get((thing.key_id, each), _Epoch()).lost))
-        for owner in (self._held.heirs.get(each, each) for each in thing.owners):
+        for name in thing.owners:
+            owner = self._held.heirs.get(name, name)
             if owner in self._gone:
-                yield f"needs owner {owner}, who {self._gone[owner]}. {_HAND_OVER}"
+                yield f"needs owner {owner}, who {self._gone[owner]}. {_before_leaving(thing, name)}"
         if thing.kind == "job" and self._is_revoked("job", thing.id):
             yield "is revoked"
         if not self._same_policies and (why := after.denial(thing)) and not before.denial(thing):
@@ -134,6 +136,14 @@ class _Judge:
             removed = member in self._before.members and member not in self._after.members
             if removed or (worker in self._before.machines and worker not in self._after.machines):
                 yield f"runs on {worker} now, and must start again on another machine"
+
+
+def _before_leaving(thing: Holding, owner: str) -> str:
+    """What to do with a thing before this owner leaves."""
+    data_owners = {each.owner for each in thing.data}
+    if thing.kind == "grant" and data_owners and owner not in data_owners:
+        return _REVOKE
+    return _HAND_OVER
 
 
 def _losses(rule: Quorum, holders: Iterable[str]) -> int:

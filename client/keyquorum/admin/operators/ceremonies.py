@@ -431,8 +431,11 @@ class Ceremonies:
         try:
             record = ceremony_record(await self._connection.unary(self._connection.keys.CancelCeremony, request))
         except KeyquorumError as error:
+            if not _ID.fullmatch(ceremony_id):
+                error.next_step = "Nothing was cancelled. `keyquorum key ceremonies` shows the whole id."
+                raise
             # A coordinator can lose a ceremony for which custodians still have open consents.
-            if error.reason is Reason.NOT_FOUND and self._profile.roster.cluster_id and _ID.fullmatch(ceremony_id):
+            if error.reason is Reason.NOT_FOUND and self._profile.roster.cluster_id:
                 await self._cancel_in_ledger(ceremony_id, now)
                 error.next_step = "Check the id. If it is right, nothing more is needed: the ledger has cancelled it."
             elif self._profile.roster.cluster_id:  # the coordinator could write those words into its own error

@@ -127,6 +127,8 @@ def list_grants(profile: output.ProfileOption = None, as_json: output.JsonOption
             ("runs", f"{grant.runs} in all, including those already used" if grant.runs else ""),
         ):
             output.line(f"  {label:<8} {limit or 'any'}")
+        if grant.decrypt:
+            output.line(f"  decrypt  allowed on {grant.to}'s own machine")
         if grant.nodes:
             output.line(f"  machines at most {grant.nodes} in one job")
         if grant.review_outputs:

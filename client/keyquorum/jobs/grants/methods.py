@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -32,6 +33,7 @@ from keyquorum_runtime.rpc.claimed import ignored, shown
 
 __all__ = ["GrantMethods"]
 
+_ID = re.compile("[0-9a-f]{32}")
 _LOG = logging.getLogger("keyquorum")
 
 
@@ -138,10 +140,8 @@ class GrantMethods:
         if header.description.owner_identity != owner.identity.public:
             grant = replace(grant, signer=owner.identity.public)
         rival = replace(unless, signer=grant.signer).id if unless else ""
-        # Custodians end the grants that are in no list, also if the coordinator leaves them out here.
-        active = () if listing is None else [each.grant for each in await self.grants() if each.state == "active"]
         # The coordinator gets the grant only after the ledger has listed it, so a failure here leaves nothing usable.
-        decided, replaced = (True, ()) if listing is None else await listing.grant(header, grant, rival, active)
+        decided, replaced = (True, ()) if listing is None else await self._list(listing, header, grant, rival)
         for each in replaced:
             ends = (
                 "ends wherever the new one is in force" if decided else "can still be used until the ledger has decided"
@@ -154,6 +154,19 @@ class GrantMethods:
             _LOG.warning("warning: grant %s was signed, and may be in force in spite of this error", grant.id)
             raise
         return GrantRecord(grant, owner.name, header.description.name, "active" if decided else "pending", replaced)
+
+    async def _list(
+        self, listing: Listing, header: DataSetHeader, grant: Grant, rival: str
+    ) -> tuple[bool, tuple[str, ...]]:
+        """List a grant. Returns whether it is decided, and the replaced grants that were not revoked before."""
+        known = [each for each in await self.grants() if each.grant.data_sha256 == header.digest]
+        # Custodians end the grants that are in no list, also if the coordinator leaves them out here.
+        active = [each.grant for each in known if each.state == "active"]
+        # The coordinator could call a grant revoked, to hide that this command ends it.
+        claimed = [each.id for each in known if each.state == "revoked" and each.grant.to == grant.to]
+        revoked = await listing.surely_ended(header, claimed)
+        decided, replaced = await listing.grant(header, grant, rival, active)
+        return decided, tuple(each for each in replaced if each not in revoked)
 
     async def fingerprint_of(self, name: str, given: str | os.PathLike[str] | None = None) -> str:
         """The fingerprint of an owner: the one that the caller gave, or the one that a quorum of custodians signs."""
@@ -248,6 +261,9 @@ class GrantMethods:
         revocation is decided, and by when it is in force everywhere.
         """
         if (listing := await Listing.of(self._session)) is not None:
+            if not _ID.fullmatch(grant_id):
+                step = "Nothing was revoked. `keyquorum grant list` shows the whole id."
+                raise wrong("the grant's id", "32 hexadecimal digits in lower case", grant_id, step)
             # The revocation waits for no list from the coordinator, and its outcome is reported first.
             known = asyncio.create_task(self._grants_after(grant_id[:-1]))
             try:
