@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
 from keyquorum_core.changes.standing import REVOKED, REVOKED_POLICIES, first_named, renamed, revoked, revoked_roster
-from keyquorum_core.changes.state import State, meaning
+from keyquorum_core.changes.state import InForce, State, meaning
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
 
-__all__ = ["marks_of", "require_entries_kept"]
+__all__ = ["lists_revoking_more", "marks_of", "require_entries_kept"]
 
 _LIFTED: Final = "lifted"
 
@@ -27,6 +28,18 @@ def require_entries_kept(change: Bulletin, state: State) -> None:
     # A new or restored custodian takes only the newest list, so it would not see what is missing.
     with suppress(MalformedError):
         check_follows(Revocations.read(peek_bulletin(before.content)), Revocations.read(change))
+
+
+def lists_revoking_more(newest_first: Iterable[InForce]) -> list[InForce]:
+    """The lists of revocations that revoke something that no newer one does. Together they have every entry."""
+    found, seen = list[InForce](), set[tuple[str, str]]()
+    for change in newest_first:
+        with suppress(MalformedError):
+            names = Revocations.read(peek_bulletin(change.content)).revoked.keys()
+            if not seen.issuperset(names):
+                found.append(change)
+                seen.update(names)
+    return found
 
 
 def marks_of(change: Bulletin, state: State) -> dict[Topic, str]:

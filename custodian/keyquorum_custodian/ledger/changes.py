@@ -204,10 +204,10 @@ class Changes:
         ((found,),) = self._keystore.select(query, self._log, tag, index)
         return None if found is None else self.at(tag, number(found) + 1)
 
-    def all_of(self, topic: Topic) -> list[InForce]:
-        """All valid changes of a topic in this log, in order."""
+    def all_of(self, topic: Topic, first: int = 0) -> list[InForce]:
+        """All valid changes of a topic in this log from leaf ``first`` on, in order."""
         found, size = list[InForce](), MAX_INTEGER
-        while (each := self.at(topic.tag, size)) is not None:
+        while (each := self.at(topic.tag, size)) is not None and each.index >= first:
             found.append(each)
             size = each.index
         return found[::-1]

@@ -21,6 +21,7 @@ from keyquorum_core.changes.approvals import REFUSED, REPLACED, Approval
 from keyquorum_core.changes.cancellations import COMPLETED
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.epochs import CATALOGUE, EPOCH, ERASED, ERASURE, Erasure
+from keyquorum_core.changes.operators_lists import lists_revoking_more
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER, Topic
@@ -128,8 +129,8 @@ class Kept:
             # If a change is lost, another one can be valid but set fewer marks, like the last word for a transfer.
             if lookups:
                 lookups.append((_ABSENT_MARKS, self._changes.log))
-            for tag, notice in self._overtaken(earlier):
-                self._keystore.change(_KEEP, tag, notice.digest, notice.means, sha256(notice.content).hexdigest(), now)
+            for tag, change in (*self._overtaken(earlier), *self._lost_revocations(earlier)):
+                self._keystore.change(_KEEP, tag, change.digest, change.means, sha256(change.content).hexdigest(), now)
             for query, where in lookups:
                 for row in self._keystore.select(query, earlier.log, where, ROSTER.tag, CATALOGUE.tag):
                     self._keystore.change(_KEEP, *row[:4], now)
@@ -137,6 +138,12 @@ class Kept:
         # The custodian can serve before the ledger moves again.
         for listener in self._changes.listeners:
             listener()
+
+    def _lost_revocations(self, earlier: Changes) -> list[tuple[str, InForce]]:
+        """Enough lost lists to have all their entries. The last one could be a lift that is never decided."""
+        lists = earlier.all_of(Topic(REVOCATIONS.name))
+        lost = [each for each in reversed(lists) if self._changes.index_of(each.digest) is None]
+        return [(_REVOKED, each) for each in lists_revoking_more(lost)]
 
     def _overtaken(self, earlier: Changes) -> Iterator[tuple[str, InForce]]:
         """Each epoch's last notice, if it is not the last one in the new log. Older consents could be valid again."""

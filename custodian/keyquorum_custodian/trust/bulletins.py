@@ -121,7 +121,7 @@ class _Slot:
     is_change: bool = False
     """Whether the last accepted document has a cluster id."""
     expected: Sequence[Accepted[object]] = ()
-    """The newest valid change in the ledger, those that are kept from lost logs, and the decided one."""
+    """The newest valid change, those that are kept from lost logs, undecided revocations, and the decided one."""
     decided: str = ""
     """The digest of the decided one."""
     replaced: int = 0
@@ -254,7 +254,7 @@ class Bulletins:
 
     def upcoming(self, kind: BulletinKind[T]) -> Sequence[Accepted[T]]:
         """The ledger's newest and decided changes of ``kind``, and those kept from lost logs, unless they are accepted.
-        They restrict also outside their dates."""
+        For revocations, also earlier undecided lists. They restrict also outside their dates."""
         return cast("Sequence[Accepted[T]]", self._slots[kind.name].upcoming)
 
     def decided_place(self, kind: BulletinKind[object]) -> int | None:

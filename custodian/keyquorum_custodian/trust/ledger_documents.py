@@ -1,7 +1,7 @@
 """Takes the operators' documents from the ledger (docs/spec/bulletin.md, "Changes at a custodian").
 
 The newest change of each kind restricts at once. It is accepted when it is decided, when this custodian's admin has
-approved it, and when it passes the checks that every document must pass.
+approved it, and when it passes the checks that every document must pass. Every undecided revocation restricts too.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from keyquorum_core.changes.operators_lists import lists_revoking_more
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -20,6 +21,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, BulletinKind, peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.bundle import POLICY_KIND
+from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Accepted, Bulletins, Source, replace_file
@@ -76,9 +78,13 @@ class LedgerDocuments:
         """The part of the ledger's state that the last complete update has seen."""
         self._named: dict[str, frozenset[str]] = {}
         """The ids of the custodians in policy bundles and rosters, by digest."""
+        self._revoking: list[InForce] = []
+        self._revoking_leaves = range(0)
+        """The leaves in which :meth:`_replaced_revocations` has found these lists."""
         for each in self._followed:
             bulletins.note_history(each.kind, partial(self._between, each.kind))
-        changes.listeners.append(self._ledger_moved)
+        # It comes first: a data notice is judged only once, and a lift that is decided with it must count by then.
+        changes.listeners.insert(0, self._ledger_moved)
         changes.held_back.append(self.held_back)
         self.update()
 
@@ -91,7 +97,10 @@ class LedgerDocuments:
         self._follow_roster()
         for each in self._followed:
             topic = Topic(each.kind.name)
-            newest = (self._own(each, change) for change in changes.restricting(topic))
+            newest = [self._own(each, change) for change in changes.restricting(topic)]
+            if each.kind is REVOCATIONS:
+                # A revocation is reported as in force before its decision. A lift in a fork must not end it.
+                newest += self._replaced_revocations()
             decided = self._back_to_usable(each, changes.decided(topic))
             # An undecided lift must not end a decided restriction that this custodian cannot accept.
             self._expect(each, {change.digest: change for change in (*newest, *decided) if change is not None})
@@ -112,6 +121,19 @@ class LedgerDocuments:
         return [
             f"the ledger's {each.kind.name} is not in force here: {each.why}" for each in self._followed if each.held
         ]
+
+    def _replaced_revocations(self) -> list[InForce]:
+        """Enough of the undecided lists before the newest one to have all their entries."""
+        first, searched = self._changes.stated_size, self._revoking_leaves
+        if first != searched.start:
+            self._revoking, searched = [], range(first, first)
+            self._revoking_leaves = searched
+        # All lists are undecided while a new custodian catches up, so it must not begin again at each step.
+        lists = self._changes.all_of(Topic(REVOCATIONS.name), searched.stop)
+        if len(lists) > 1:
+            self._revoking = lists_revoking_more([*reversed(lists[:-1]), *self._revoking])
+            self._revoking_leaves = range(first, lists[-1].index)
+        return self._revoking
 
     def _follow_roster(self) -> None:
         roster = self._changes.later_decided_roster()
