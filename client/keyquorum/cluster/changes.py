@@ -239,7 +239,8 @@ class Changes:
             self._reported.update(doubted)
             _LOG.warning(
                 "warning: a custodian states a change that is not decided yet, and may never take effect (%s%s)."
-                " What you see can depend on it. If this repeats, its signer must make it again",
+                " What you see can depend on it. If this repeats although no custodian is away or waits for its admin,"
+                " its signer must make it again",
                 ", ".join(new[:_NAMED]),
                 f" and {len(new) - _NAMED} more" if len(new) > _NAMED else "",
             )

@@ -12,14 +12,14 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, MAX_BUNDLE, SIGNER, CollateralBundle, Signers, open_bundle
 from keyquorum_core.collateral.objections import max_ages
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["KeptCollateral", "appointment_in"]
+__all__ = ["KeptCollateral", "appointment_in", "decided_appointment"]
 
 
 class KeptCollateral:
@@ -40,7 +40,7 @@ class KeptCollateral:
                 self._problem = f"the stored collateral is not used, so hosts can hide recent revocations: {error}"
 
     def take(self, envelope: bytes, in_ledger: InForce | None = None, later: Iterable[Roster] = ()) -> None:
-        """Verifies and stores a newer bundle, or raises the reason. ``in_ledger`` is the ledger's newest appointment.
+        """Verifies and stores a newer bundle, or raises the reason. ``in_ledger`` is the ledger's appointment.
         ``later`` are its rosters that are not installed. It may run in another thread, one call at a time."""
         kept = self.bundle
         bundle = open_bundle(envelope, self._by, int(self._clock()), appointed_before=kept.appointment if kept else "")
@@ -100,3 +100,15 @@ def appointment_in(changes: Changes) -> InForce | None:
             Reason.ROLLBACK, "a lost ledger has another collateral signer, so the operators must appoint one again"
         )
     return next(iter(standing.values()))
+
+
+def decided_appointment(changes: Changes) -> InForce | None:
+    """As :func:`appointment_in`. Raises ``LEDGER_UNWITNESSED`` until it is decided: a stored bundle outlasts a fork."""
+    appointed, decided = appointment_in(changes), changes.decided(Topic(SIGNER.name))
+    if appointed is not None and (decided is None or decided.digest != appointed.digest):
+        raise UnavailableError(
+            Reason.LEDGER_UNWITNESSED,
+            "the appointment of the collateral signer is not decided yet",
+            next_step="Bring the missing custodians back. If a continuation has lost the appointment, sign a new one.",
+        )
+    return appointed

@@ -111,7 +111,7 @@ def test_one_request_gives_one_grant(room, monkeypatch):
     refused(Reason.STATE, again)
 
 
-@pytest.mark.parametrize("how", ["higher version", "lower version", "cut off"])
+@pytest.mark.parametrize("how", ["higher version", "lower version", "cut off", "undecided"])
 def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
     committee, thief, good = scene.committee, Identity.generate(), Identity.generate()
     operators, node = [each.identity for each in committee.operators], scene.node
@@ -135,7 +135,13 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
     new = appointed(good, 4 if how == "lower version" else 6, name_of(old).digest)
     assert not keep(thief, old)
     names = [each for each in committee.ids if how != "cut off" or each != "ch-1"]
-    enter(committee, new, names=names, cosigners=names)
+    if how == "undecided":
+        enter(committee, new, names=["ch-1"], cosigners=["ch-1", "is-1"])
+        refused(Reason.LEDGER_UNWITNESSED, keep, thief, old)
+        refused(Reason.LEDGER_UNWITNESSED, keep, good, new)
+        show(committee)
+    else:
+        enter(committee, new, names=names, cosigners=names)
     if how == "cut off":
         committee.clock.now += 2 * 86400
         refused(Reason.LEDGER_UNWITNESSED, keep, thief, old)

@@ -69,13 +69,13 @@ async def _enter(connection: Connection, profile: Profile, appointment: bytes) -
             return ""
         statements = (await changes.ask([topic], [change.digest])).statements
         try:
-            with Report(Needs.LEDGER, step, warns=False) as report:
-                report.take(statements, change.digest, "the appointment", restricts=True, topic=topic)
+            with Report(Needs.DECISION, step, warns=False) as report:
+                report.take(statements, change.digest, "the appointment", topic=topic)
         except UnavailableError:
-            with Report(Needs.LEDGER, step, warns=False) as report:
-                await report.enter_as_newest(changes, appointment, "the appointment", topic, restricts=True)
+            with Report(Needs.DECISION, step, warns=False) as report:
+                await report.enter_as_newest(changes, appointment, "the appointment", topic)
     except KeyquorumError as error:
-        return f"custodians may accept another signer: {error}"
+        return f"custodians may accept another signer, or refuse this one: {error}"
     return ""
 
 

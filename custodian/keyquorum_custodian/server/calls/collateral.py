@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.offload import Work
-from keyquorum_custodian.trust.collateral import KeptCollateral, appointment_in
+from keyquorum_custodian.trust.collateral import KeptCollateral, decided_appointment
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperServicer
 from keyquorum_runtime.system.logs import logger
@@ -40,7 +40,8 @@ class CollateralService(CollateralKeeperServicer):
         if request.envelope:
             # The coordinator could cut this custodian off from a new appointment.
             self._require_current()
-            await self._work(kept.take, request.envelope, appointment_in(self._changes), self._changes.later_rosters())
+            appointed = decided_appointment(self._changes)
+            await self._work(kept.take, request.envelope, appointed, self._changes.later_rosters())
             logger().info("collateral accepted", digest=kept.digest.hex())
         warnings = kept.signer_warnings(self._changes) + kept.warnings()
         return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=warnings)
