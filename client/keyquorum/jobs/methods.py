@@ -491,7 +491,7 @@ class JobMethods:
         key, cached = await self._job_key(connection, outcome, owner, report)
         async with self._downloads:
             if is_held(outcome.statement) and not only_log:
-                result = await fetch_held(copy, outcome, key, to_verify(message).decisions, owner)
+                result = await fetch_held(copy, outcome, key, to_verify(message).decisions, owner, from_cache=cached)
             else:
                 result = await fetch_result(copy, outcome, key, from_cache=cached, progress=report, only_log=only_log)
         if result.statement.outcome != "completed" or result.exit_code != 0:

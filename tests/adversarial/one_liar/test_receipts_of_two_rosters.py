@@ -122,6 +122,17 @@ def test_an_earlier_quorum_without_the_jobs_key_forges_no_held_result(site, real
     assert caught.value.reason is Reason.ARTIFACT
 
 
+def test_a_held_statement_must_name_a_result(site, monkeypatch):
+    def without_result(end, now, sign=Ending.sign):
+        end.outcome = "failed"
+        del end.artifacts["result"]
+        sign(end, now)
+
+    monkeypatch.setattr(Ending, "sign", without_result)
+    with pytest.raises(KeyquorumError, match="names no result"):
+        site.unpack_held(site.old, site.key.purpose_key("telemetry"))
+
+
 def test_a_receipt_of_the_other_roster_does_not_spoil_a_quorum(site):
     signers = mixed(site) | {"ch-1": site.new["ch-1"]}
     assert site.unpack(signers, site.leaf, site.index, site.outcome, site.artifacts) == {}

@@ -48,7 +48,13 @@ async def download_held(copy: Copy, outcome: VerifiedOutcome, file: BinaryIO) ->
 
 
 async def fetch_held(
-    copy: Copy, outcome: VerifiedOutcome, job_key: DerivedKey, decisions: Sequence[bytes], me: LoadedKeys
+    copy: Copy,
+    outcome: VerifiedOutcome,
+    job_key: DerivedKey,
+    decisions: Sequence[bytes],
+    me: LoadedKeys,
+    *,
+    from_cache: bool,
 ) -> Result:
     """Download and open a held result as the job's owner. Raises the errors of :func:`open_held`, and ``ARTIFACT``."""
     # Anyone can encrypt a held result. Only the log shows that its signer had the job's key.
@@ -56,7 +62,9 @@ async def fetch_held(
     with tempfile.TemporaryFile() as temporary:
         file = cast(BinaryIO, temporary)
         lock = await download_held(copy, outcome, file)
-        return await asyncio.to_thread(open_held, file, lock, outcome, decisions, me)
+        result = await asyncio.to_thread(open_held, file, lock, outcome, decisions, me)
+    result.key_from_cache = from_cache
+    return result
 
 
 def open_held(

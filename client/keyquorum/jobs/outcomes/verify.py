@@ -282,7 +282,7 @@ def _check_development(leaf: Leaf, evidence: EvidenceDocument) -> None:
 
 
 def _check_artifacts(statement: ResultStatement) -> None:
-    required = {"log", "result"} if statement.outcome == "completed" else {"log"}
+    required = {"log", "result"} if statement.outcome == "completed" or is_held(statement) else {"log"}
     missing = required - set(statement.artifacts)
     if missing:
         raise RefusedError(

@@ -288,5 +288,5 @@ async def unpack(
                 await write(piece)
 
         if is_held(outcome.statement):
-            return await fetch_held(copy, outcome, key, message.decisions, owner)
+            return await fetch_held(copy, outcome, key, message.decisions, owner, from_cache=True)
         return await fetch_result(copy, outcome, key, from_cache=True, progress=progress)
