@@ -41,9 +41,9 @@ STRICTER: Final[Mapping[str, Callable[[int, int], bool]]] = {
     "rotate_after_seconds": _rotates_sooner,
     "retain_seconds": operator.gt,
     "absent_at_most": operator.lt,
-    "recoverable": operator.lt,
 }
-"""Whether a member's new value protects the key better than its old one. For other members, no change does."""
+"""Whether a member's new value protects the key better than its old one. For other members, no change does:
+with ``recoverable`` the operators can read the data, and without it a lost key file loses the data."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -107,7 +107,7 @@ def test_every_member_of_a_plan_is_known_to_be_harmless_or_guarded():
     members = {each.name for each in dataclasses.fields(CeremonyPlan) if each.compare}
     assert members == HARMLESS.keys() | GUARDED
     assert not HARMLESS.keys() & GUARDED
-    assert {each.name for each in dataclasses.fields(KeyPolicy)} == STRICTER.keys() | {"canary"}
+    assert {each.name for each in dataclasses.fields(KeyPolicy)} == STRICTER.keys() | {"canary", "recoverable"}
     assert KeyPolicy().weakened_by(KeyPolicy(canary=True)) == ("canary",)
 
 
@@ -142,3 +142,8 @@ def test_a_renewed_epoch_still_waits_for_each_custodian_s_operator(committee):
     for name in committee.ids:
         approve(committee, name, make.envelope)
     assert make.activate()
+
+
+@pytest.mark.parametrize("before", [False, True])
+def test_no_change_of_recoverable_is_harmless(before):
+    assert KeyPolicy(recoverable=before).weakened_by(KeyPolicy(recoverable=not before)) == ("recoverable",)

@@ -92,7 +92,7 @@ def rotate(
     them, provided that the others can decide and the policy allows it. They are repaired when they are back.
 
     The options also change the key's policy. Some changes need as many operators as a new roster: longer leases, rarer
-    rotation, shorter retention, more absent custodians, --recoverable and --suite.
+    rotation, shorter retention, more absent custodians, --recoverable, --no-recoverable and --suite.
     """
     from keyquorum_core.agreement import confirms
 
