@@ -76,7 +76,7 @@ class Rights:
             if any(each.means != signer.fingerprint for each in heirs):
                 step = f"Ask {about.owner} to create it again."
                 raise RefusedError(Reason.GRANT, f"{what} was listed by an heir that has not signed it", next_step=step)
-            self._require_decided(DataSetValue, topic, grant.id, what)
+            self._require_decided(self._is_decided(topic, header, entry, signer), what)
             return
         # The coordinator could use a grant whose change it reported as failed.
         if grant.listed:
@@ -163,7 +163,8 @@ class Rights:
             # A continuation could leave a revocation out, and take a list that it has made void.
             if any(each.means != lists[0].means for each in self._changes.restricting(cleared(*named))):
                 raise _revoked(what, signed.owner)
-            self._require_decided(ServiceValue, topic, own_id, what)
+            decided = self._changes.decided(topic)
+            self._require_decided(decided is not None and own_id in ServiceValue.of(decided.content).ids, what)
             return
         # The coordinator could hide a service of release 0.2 from its owner.
         if not signed.service.listed and self._changes.has(withdrawn(*named)):
@@ -190,10 +191,20 @@ class Rights:
         marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id, listed=listed)
         return self._old.has(owner, own_id) or any(self._changes.has(each) for each in marks)
 
-    def _require_decided(self, kind: type[DataSetValue | ServiceValue], topic: Topic, own_id: str, what: str) -> None:
+    def _is_decided(self, topic: Topic, header: DataSetHeader, entry: ListedGrant, signer: PublicIdentity) -> bool:
+        """Whether the decided value allows this grant too. It could list the id, and still refuse the grant."""
         decided = self._changes.decided(topic)
+        if decided is None or decided.means != header.digest:
+            return False
+        if entry not in DataSetValue.of(decided.content).grants:
+            return False
+        heir = self._changes.decided(listed_by(header.description.owner_identity, entry.id))
+        return heir is None or heir.means == signer.fingerprint
+
+    @staticmethod
+    def _require_decided(is_decided: bool, what: str) -> None:
         # Data that left in a fork of the ledger would not come back when the fork ends.
-        if decided is None or own_id not in kind.of(decided.content).ids:
+        if not is_decided:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 f"too few custodians or witnesses have cosigned {what}",

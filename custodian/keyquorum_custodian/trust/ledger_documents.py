@@ -6,22 +6,22 @@ approved it, and when it passes the checks that every document must pass. Every 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final
+from itertools import chain
+from typing import Final, cast
 
-from keyquorum_core.changes.operators_lists import lists_revoking_more
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import compact
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, BulletinKind, peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.bundle import POLICY_KIND
-from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Accepted, Bulletins, Source, replace_file
@@ -78,7 +78,7 @@ class LedgerDocuments:
         """The part of the ledger's state that the last complete update has seen."""
         self._named: dict[str, frozenset[str]] = {}
         """The ids of the custodians in policy bundles and rosters, by digest."""
-        self._revoking: list[InForce] = []
+        self._revoking: list[Accepted[Revocations]] = []
         self._revoking_leaves = range(0)
         """The leaves in which :meth:`_replaced_revocations` has found these lists."""
         for each in self._followed:
@@ -98,12 +98,17 @@ class LedgerDocuments:
         for each in self._followed:
             topic = Topic(each.kind.name)
             newest = [self._own(each, change) for change in changes.restricting(topic)]
-            if each.kind is REVOCATIONS:
+            replaced: list[Accepted[Revocations]] = []
+            if each.kind is REVOCATIONS and not changes.stated_size and not changes.has_earlier_decisions():
+                # A half-read continuation serves no one. Its lists would end leases for entries that are lifted since.
+                newest = [*changes.kept(topic.tag, 0)]
+            elif each.kind is REVOCATIONS:
                 # A revocation is reported as in force before its decision. A lift in a fork must not end it.
-                newest += self._replaced_revocations()
+                replaced = self._replaced_revocations()
             decided = self._back_to_usable(each, changes.decided(topic))
             # An undecided lift must not end a decided restriction that this custodian cannot accept.
-            self._expect(each, {change.digest: change for change in (*newest, *decided) if change is not None})
+            restricting = {change.digest: change for change in (*newest, *decided) if change is not None}
+            self._expect(each, restricting, cast("Sequence[Accepted[object]]", replaced))
             self._bulletins.note_decided(each.kind, decided[-1].digest if decided else "")
             if each.kind.name == POLICY_KIND and decided:
                 self._bulletins.note_replaced(each.kind, int(decided[-1].means) if self._is_left(decided[-1]) else 0)
@@ -122,8 +127,8 @@ class LedgerDocuments:
             f"the ledger's {each.kind.name} is not in force here: {each.why}" for each in self._followed if each.held
         ]
 
-    def _replaced_revocations(self) -> list[InForce]:
-        """Enough of the undecided lists before the newest one to have all their entries."""
+    def _replaced_revocations(self) -> list[Accepted[Revocations]]:
+        """The undecided lists before the newest one, each with only the entries that no later one of them has."""
         first, searched = self._changes.stated_size, self._revoking_leaves
         if first != searched.start:
             self._revoking, searched = [], range(first, first)
@@ -131,7 +136,7 @@ class LedgerDocuments:
         # All lists are undecided while a new custodian catches up, so it must not begin again at each step.
         lists = self._changes.all_of(Topic(REVOCATIONS.name), searched.stop)
         if len(lists) > 1:
-            self._revoking = lists_revoking_more([*reversed(lists[:-1]), *self._revoking])
+            self._revoking = _each_entry_once(chain(_readable(reversed(lists[:-1])), self._revoking))
             self._revoking_leaves = range(first, lists[-1].index)
         return self._revoking
 
@@ -156,13 +161,17 @@ class LedgerDocuments:
         if self._ledger_state() != self._compared:
             self.update()
 
-    def _expect(self, followed: _Followed, restricting: Mapping[str, InForce]) -> None:
-        if tuple(restricting) == followed.expected or followed.foreign:
+    def _expect(
+        self, followed: _Followed, restricting: Mapping[str, InForce], replaced: Sequence[Accepted[object]]
+    ) -> None:
+        # The empty text keeps the two apart: a shortened list must be read again once it is the decided one.
+        expected = (*restricting, "", *(each.digest for each in replaced))
+        if expected == followed.expected or followed.foreign:
             return
         followed.parsed = {digest: self._parse(followed, change) for digest, change in restricting.items()}
         readable = [each for each in followed.parsed.values() if each is not None]
-        self._bulletins.expect(followed.kind, readable, self._is_older)
-        followed.expected = tuple(restricting)
+        self._bulletins.expect(followed.kind, [*readable, *replaced], self._is_older)
+        followed.expected = expected
 
     def _parse(self, followed: _Followed, change: InForce) -> Accepted[object] | None:
         accepted = self._bulletins.accepted(followed.kind)
@@ -340,3 +349,20 @@ class LedgerDocuments:
             path.unlink(missing_ok=True)
             accepted.unlink(missing_ok=True)
         followed.shown = shown
+
+
+def _readable(lists: Iterable[InForce]) -> Iterator[Accepted[Revocations]]:
+    for each in lists:
+        with suppress(MalformedError):
+            parsed = Accepted.of(peek_bulletin(each.content), REVOCATIONS)
+            yield cast("Accepted[Revocations]", parsed)
+
+
+def _each_entry_once(newest_first: Iterable[Accepted[Revocations]]) -> list[Accepted[Revocations]]:
+    """Each list repeats the earlier entries, so whole lists would need memory for all entries at each lift."""
+    found, seen = list[Accepted[Revocations]](), set[tuple[str, str]]()
+    for each in newest_first:
+        if more := {name: entry for name, entry in each.value.revoked.items() if name not in seen}:
+            found.append(replace(each, value=replace(each.value, revoked=more, lifted={})))
+            seen.update(more)
+    return found

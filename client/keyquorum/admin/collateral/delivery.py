@@ -61,7 +61,10 @@ async def exchange(profile: Profile, folder: Folder, *, publish: bool) -> dict[s
 async def _enter(connection: Connection, profile: Profile, appointment: bytes) -> str:
     """Put the appointment into the ledger, so that custodians refuse earlier signers. Returns the problem, if any."""
     change, changes = peek_bulletin(appointment), Changes(connection, profile)
-    step = "Use the newest appointment. It must name the one before it: see --replaces of `keyquorum bulletin create`."
+    step = (
+        "Repeat the command when the missing custodians are back. If none is missing, use the newest appointment."
+        " It must name the one before it: see --replaces of `keyquorum bulletin create`."
+    )
     topic = Topic(change.kind)  # a replaced appointment is still in the ledger
     try:
         if not change.cluster_id:

@@ -1,0 +1,67 @@
+"""Undecided changes only restrict, and cost a custodian that catches up little."""
+
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_core.errors import Reason
+from keyquorum_core.revocations import REVOCATIONS
+from tests.adversarial.ledger import test_documents_in_ledger, test_owners_changes
+from tests.support.scenes.changes import enter, owners_change
+from tests.support.scenes.transitions import continue_log, vouch
+
+cluster, scene = test_documents_in_ledger.cluster, test_owners_changes.scene
+OLD = "a" * 64
+
+
+def test_many_lifts_need_memory_for_each_entry_only_once(cluster):
+    standing, lifted, change = [OLD, *(f"b{n:063x}" for n in range(49))], [], None
+    for subject in (f"c{n:063x}" for n in range(10)):
+        revoking = cluster.body_revoking(*standing, subject, lifted=lifted)
+        lifted.append(subject)
+        for body in (revoking, cluster.body_revoking(*standing, lifted=lifted)):
+            cluster.enter(change := cluster.change("revocations", body, after=change), decided=False)
+    assert len(cluster.node.withdrawn.current().revoked) == 60
+    held = [each.value for each in cluster.node.bulletins.upcoming(REVOCATIONS)]
+    assert sum(len(each.revoked) + len(each.lifted) for each in held) <= 2 * 60
+    cluster.decide()
+    assert len(cluster.node.withdrawn.current().revoked) == 50
+
+
+@pytest.mark.parametrize("stops_at", ["the lift", "a later change"])
+def test_a_half_read_continuation_ends_no_lease_for_a_lifted_entry(cluster, stops_at):
+    committee = cluster.committee
+    assert cluster.ask(worker=True) is None
+    ((job,),) = cluster.node.keystore.select("SELECT job_id FROM leases")
+    entry, body = {"target": "job", "subject": job, "reason": "test", "at": 1}, cluster.body_revoking(OLD)
+    # No sweep runs between these two, so the lease is like one from after the lift.
+    cluster.enter(first := cluster.change("revocations", body | {"revoked": [*body["revoked"], entry]}))
+    cluster.enter(lift := cluster.change("revocations", body | {"lifted": [entry]}, after=first))
+    cluster.enter(later := cluster.policy("medical"))
+
+    def ended(node):
+        node.withdrawn.current()
+        list(node.withdrawn.sweep())
+        return any(why for (why,) in node.keystore.select("SELECT revoked FROM leases"))
+
+    assert not ended(cluster.node)
+    contents = committee.ledger.contents
+    read = list(contents)[: list(contents.values()).index(lift if stops_at == "the lift" else later)]
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, read, entered=False)
+    vouch(committee, ["ch-1"])
+    cluster.node = node = committee.nodes["ch-1"]
+    assert node.reader.read > len(read)
+    assert not ended(node)
+    assert cluster.ask() in (Reason.LEDGER_ROLLBACK, Reason.LEDGER_UNWITNESSED, Reason.ROSTER)
+
+
+@pytest.mark.parametrize("differs", ["digest", "members"])
+def test_an_undecided_list_starts_no_grant_that_the_decided_one_refuses(scene, differs):
+    committee, grant = scene.committee, scene.new_grant()
+    value = scene.value(grant)
+    other = {"digest": "1" * 64} if differs == "digest" else {"grants": (replace(value.grants[0], to="other"),)}
+    enter(committee, owners_change(committee, scene.hospital.identity, replace(value, **other)))
+    scene.refuses_grant(grant, "REVOKED" if differs == "digest" else "GRANT")
+    committee.ledger.enter(scene.listing(grant))
+    scene.refuses(scene.hidden(grant, committee.ledger, [scene.first, scene.second]), "LEDGER_UNWITNESSED")
+    scene.serves(grant)
