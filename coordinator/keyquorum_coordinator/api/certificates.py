@@ -36,7 +36,16 @@ from keyquorum_runtime.tls.certificates import (
 from keyquorum_runtime.tls.expiry import Expiry
 from keyquorum_runtime.tls.pairs import is_one_of
 
-__all__ = ["REFUSED", "ROLES", "Callers", "CertificatesService", "load_authority", "next_certificate", "refuse_earlier"]
+__all__ = [
+    "REFUSED",
+    "ROLES",
+    "Callers",
+    "CertificatesService",
+    "load_authority",
+    "next_certificate",
+    "refuse_earlier",
+    "refused_before",
+]
 
 ROLES = {
     "/keyquorum.v1.Certificates/Renew": frozenset({"owner", "operator", "worker"}),
@@ -62,6 +71,11 @@ def load_authority(config: CoordinatorConfig) -> CertificateAuthority:
             read_bytes(config.path(config.clients_ca_key), "the callers' authority's key", 64 << 10),
         )
     )
+
+
+def refused_before(config: CoordinatorConfig, caller: str) -> int:
+    """The moment before which the certificates of ``"ROLE NAME"`` are refused, or 0. Raises ``STORAGE``."""
+    return _read(config.path(REFUSED)).get(caller, 0)
 
 
 def refuse_earlier(config: CoordinatorConfig, role: str, name: str | Iterable[str], since: int) -> None:

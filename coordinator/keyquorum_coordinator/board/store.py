@@ -11,9 +11,10 @@ import threading
 import time
 from collections import deque
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
-from keyquorum_coordinator.api.certificates import load_authority, refuse_earlier
+from keyquorum_coordinator.api.certificates import load_authority, refuse_earlier, refused_before
 from keyquorum_coordinator.board.replicas import certify_replica, withdraw_replicas
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
@@ -25,14 +26,14 @@ from keyquorum_core.joining.pools import replicas_in
 from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_protos.v1.board_pb2 import BoardPass
-from keyquorum_runtime.disk.atomic import replace_file
+from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.board import BOARD_NAME, MAX_BOARD, by_digest
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.member import make_request
 from keyquorum_runtime.joining.memory import MAX_PER_SIGNER, JoiningStore
 from keyquorum_runtime.timestamps import utc
-from keyquorum_runtime.tls.certificates import EARLY, TlsIdentity, self_signed
+from keyquorum_runtime.tls.certificates import EARLY, TlsIdentity, dates_of, self_signed
 
 __all__ = ["Board", "create_board"]
 
@@ -43,6 +44,8 @@ _LINK_SHARES: Final = 4
 _MEMBER_SHARES: Final = 16
 _MAX_REPLACED: Final = 64
 _LAST_LIST: Final = "members-version"
+_CERTIFIED: Final = "certified"
+"""A folder with each name's last certificate, after the digest of its request. It outlasts joining.db."""
 _LISTED: Final = "list of members"
 _SENDERS: Final = "senders of requests"
 _NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. You keep your words."
@@ -95,6 +98,10 @@ class Board:
         """Complete changes that a later one has replaced here, the oldest first. The ledger may still lack them."""
         self._accepted: dict[str, Document] = {}
         self.learn()
+        for member in self._tickets.values():  # release 0.2 kept certificates only in joining.db
+            issued = self.memory.get(f"certificate {member.digest}")
+            if issued and not self._certificate_file(str(member)).exists():
+                self._keep_certificate(member, issued)
 
     def link(self, expires_at: int) -> Link:
         return replace(Link.parse(self.memory.get("link").decode()), invitation=self._invitation(expires_at))
@@ -163,9 +170,13 @@ class Board:
                 )
             note = f"certificate {member.digest}"
             if not self.memory.get(note):
-                issued = load_authority(self.config).certify(
-                    member.cluster, member.role, member.name, member.parts["csr"], now=int(time.time())
-                )
+                # A new or restored board must not certify a stolen key again.
+                issued = self._kept_certificate(str(member), member.digest)
+                if not issued:
+                    issued = load_authority(self.config).certify(
+                        member.cluster, member.role, member.name, member.parts["csr"], now=int(time.time())
+                    )
+                    self._keep_certificate(member, issued)
                 self.memory.note(**{note: issued})
             return self.memory.get(note)
 
@@ -177,6 +188,7 @@ class Board:
         with self._lock:
             installed = content_of(self.config.path(self.config.roster))
             found = self.memory.learn(items, installed=installed, strangers=True)
+            _, _, used = self._last_list(found.roster.cluster_id if found.roster else "")
             self.listed = self._list_in_force(found.accepted.get(MEMBERS), decided)
             before, members = self.members(), read_members(self.listed.body) if self.listed else {}
             # A board of release 0.2 has members, but has noted no list. Waiting for a newer one removes no one.
@@ -187,11 +199,12 @@ class Board:
                 ended = replicas_in(before).items() - replicas_in(members).items()
                 withdraw_replicas(self.config, [name for name, _ in ended])
                 self._withdraw_unknown(found, before, members)
+                unchanged = dict(used.items() & members.items())
                 # A request counts only under its own name. Another entry with its digest must not keep it.
                 for left in found.admitted(members=before):
                     if members.get(str(left)) != left.digest:
                         del found.requests[left.digest]
-                        self._remove(left)
+                        self._remove(left, unchanged.get(str(left), ""))
                         if str(left) in members:
                             time.sleep(1)  # the successor's certificate must be of a later second
                 self.memory.note(members=json.dumps(members).encode())
@@ -370,10 +383,27 @@ class Board:
         if left:
             time.sleep(1)  # a successor's certificate must be of a later second
 
-    def _remove(self, member: JoinRequest) -> None:
+    def _remove(self, member: JoinRequest, successor: str) -> None:
+        """``successor`` is the digest of the request that had already taken the name before a restore, or empty."""
         if "csr" in member.parts:
-            refuse_earlier(self.config, member.role, member.name, int(time.time()) - EARLY + 1)
+            since = int(time.time()) - EARLY + 1
+            # A restored board repeats the removal. The successor keeps its certificate, unless that was withdrawn.
+            if issued := self._kept_certificate(str(member), successor):
+                since = max(dates_of(issued)[0], refused_before(self.config, str(member)))
+            refuse_earlier(self.config, member.role, member.name, since)
         self.memory.forget(member)
+
+    def _certificate_file(self, name: str) -> Path:
+        return self.config.path(_CERTIFIED) / name.replace(" ", "-")
+
+    def _keep_certificate(self, member: JoinRequest, issued: bytes) -> None:
+        make_folder(self.config.path(_CERTIFIED))
+        replace_file(self._certificate_file(str(member)), f"{member.digest}\n".encode() + issued)
+
+    def _kept_certificate(self, name: str, digest: str) -> bytes:
+        """The last certificate of ``"ROLE NAME"``. Empty unless it was for this request."""
+        request, _, issued = content_of(self._certificate_file(name)).partition(b"\n")
+        return issued if request == digest.encode() else b""
 
     def _member(self, caller: BoardPass) -> JoinRequest | None:
         return self._tickets.get(hashlib.sha256(caller.ticket).hexdigest())

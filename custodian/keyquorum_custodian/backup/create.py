@@ -33,6 +33,7 @@ from keyquorum_custodian.keystore.records import DESTROYED, EpochRow, plain
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.trust.bulletins import bases_name
+from keyquorum_custodian.trust.holders import RESTORED
 from keyquorum_runtime.disk.files import read_bytes
 
 __all__ = [
@@ -327,6 +328,8 @@ def _files(config: CustodianConfig, roster: Roster) -> Iterator[Record]:
         files |= {f"{OWNER}{path.stem}": path for path in sorted(config.path(config.owners).glob("*.json"))}
     with contextlib.suppress(OSError):
         files |= {f"{REQUEST}{path.name}": path for path in sorted((config.directory / REQUESTS).glob("[!.]*"))}
+    if not roster.cluster_id:  # release 0.2 would refuse these marks, and the next restore makes them again
+        files = {name: path for name, path in files.items() if not (name.startswith(REQUEST) and RESTORED in name)}
     # The coordinator could withhold the vendors' revocations after a restore. Release 0.2 would refuse this file.
     if roster.cluster_id and config.collateral.exists():
         files[COLLATERAL] = config.collateral

@@ -29,6 +29,7 @@ from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.operators.roster import EnrolmentCard
 from keyquorum_custodian import enrolment
 from keyquorum_custodian.backup.create import (
@@ -49,6 +50,7 @@ from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.bulletins import bases_name
+from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Operators
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.timestamps import moment
@@ -121,6 +123,9 @@ def restore(
             checked = check.finish(reader, operators.identities, operators.threshold)
             _finish(store, checked, now)
         _write_bulletins(folder / config.bulletins, store)
+        if not (folder / config.bulletins / f"{MEMBERS}.json").exists():
+            for file in (folder / config.owners).glob("*.json"):
+                RequestIdentities(folder).note_restored(file.stem)
         done.append(checked)
 
     card = enrolment.initialise(

@@ -75,7 +75,8 @@ class Delivery:
         """Installs the approved documents. The roster is last, so that a problem with it delays no revocation."""
         config, register = self._config, self.register()
         self._upgrade_members()
-        self._sort_restored_owners()
+        self._drop_restored_owners()
+        self._recall_added_owners()
         new = self._new(register)
         for document in new:
             if document.kind != ROSTER:
@@ -154,29 +155,34 @@ class Delivery:
         elif self._review.approved(document.kind, document.digest):
             replace_file(self._review.file(document.kind), document.envelope)
 
-    def _sort_restored_owners(self) -> None:
-        """A backup lacks the notes about which owners' files were from the board. No removed owner may come back."""
-        config = self._config
-        # A restore writes only the earlier rosters, and the custodian cannot start before it gets the present one.
-        is_restored = not config.path(config.roster).exists() and any(config.path(config.rosters).glob("*.json"))
-        if not is_restored:
+    def _drop_restored_owners(self) -> None:
+        """A backup of release 0.2 does not say which owners' files were from the board. All would count as added by
+        hand, also if the operators have removed the owner."""
+        identities = RequestIdentities(self._config.directory)
+        for name in identities.restored():
+            (self._config.path(self._config.owners) / f"{name}.json").unlink(missing_ok=True)
+            identities.forget_restored(name)
+            logger().warning("an owner from the backup counts only if the list of members has it", owner=name)
+
+    def _recall_added_owners(self) -> None:
+        """After a restore or for a new board, ``joining.db`` is new. The board would add the owners again that this
+        custodian's admin has removed."""
+        config, members = self._config, self._installed(MEMBERS)
+        if members is None or self._memory.get(ADDED):
             return
-        folder, members = config.path(config.owners), self._installed(MEMBERS)
-        if members is None:
-            # As from release 0.2. All files would count as added by hand, also if the operators have removed the owner.
-            for file in sorted(folder.glob("*.json")):
-                file.unlink()
-                logger().warning("an owner from the backup counts only if the list of members has it", owner=file.stem)
-        elif not self._memory.get(ADDED):
-            # The board would add the owners again that this custodian's admin has removed.
-            gone = sorted(each for each in listed_owners(members.body) if not (folder / f"{each[0]}.json").exists())
-            # The coordinator could withhold a request until the backup is made.
-            copied = RequestIdentities(config.directory).copied()
-            gone = [each for each in gone if copied is None or each[1] in copied]
-            added = {*Owners(folder).requests().values(), *(digest for _, digest in gone)}
-            self._memory.note(**{ADDED: json.dumps(sorted(added)).encode()})
-            for name, _ in gone:
-                logger().warning("the backup lacks a listed owner, so only `owner add` adds it", owner=name)
+        folder, copied = config.path(config.owners), RequestIdentities(config.directory).copied()
+        # A custodian that was set up by hand gets all listed owners from its first board.
+        if copied is None and config.path(config.roster).exists():
+            return
+        if copied is None and not any(config.path(config.rosters).glob("*.json")):  # it is new
+            return
+        gone = sorted(each for each in listed_owners(members.body) if not (folder / f"{each[0]}.json").exists())
+        # The coordinator could withhold a request until the backup is made.
+        gone = [each for each in gone if copied is None or each[1] in copied]
+        added = {*Owners(folder).requests().values(), *(digest for _, digest in gone)}
+        self._memory.note(**{ADDED: json.dumps(sorted(added)).encode()})
+        for name, _ in gone:
+            logger().warning("a listed owner's file is gone, so only `owner add` adds it", owner=name)
 
     def _install_owners(self, register: Register) -> None:
         """Copies the keys of the installed list's owners. Each is added once, so this custodian's admin can remove

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
@@ -23,7 +23,9 @@ from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
 
-__all__ = ["Entry", "RequestIdentities", "listings", "possible_entries"]
+__all__ = ["RESTORED", "Entry", "RequestIdentities", "listings", "possible_entries"]
+
+RESTORED: Final = ".restored"
 
 
 class RequestIdentities:
@@ -33,6 +35,7 @@ class RequestIdentities:
     ``NAME.by-hand`` has the fingerprint of the last ``owner add``, until the running custodian has recorded it.
     ``NAME.added`` has the digest of the list at the last ``owner add``, and ``NAME.listed`` the name's request in it.
     ``REQUEST.by-admin`` has the fingerprint that was added then.
+    ``NAME.restored`` marks an owner from a backup without a list of members, until ``join`` or ``owner add``.
     ``copied`` has the listed requests whose keys have come from the board."""
 
     def __init__(self, directory: Path) -> None:
@@ -75,9 +78,24 @@ class RequestIdentities:
         file = self._folder / "copied"
         return set(content_of(file).decode("ascii", "replace").split()) if file.exists() else None
 
+    def note_restored(self, name: str) -> None:
+        """Raises ``STORAGE``."""
+        replace_file(self._folder / f"{name}{RESTORED}", b"yes")
+
+    def restored(self) -> list[str]:
+        return sorted(file.stem for file in self._folder.glob(f"[!.]*{RESTORED}"))
+
+    def forget_restored(self, name: str) -> None:
+        """Raises ``STORAGE``."""
+        try:
+            (self._folder / f"{name}{RESTORED}").unlink(missing_ok=True)
+        except OSError as error:
+            raise UnavailableError(Reason.STORAGE, f"{REQUESTS}/ cannot be written", actual=error.strerror) from None
+
     def announce(self, name: str, fingerprint: str) -> None:
         """Raises ``STORAGE``."""
         replace_file(self._folder / f"{name}.by-hand", fingerprint.encode())
+        self.forget_restored(name)
 
     def announced(self) -> dict[str, str]:
         """The fingerprints, by name."""
