@@ -25,6 +25,7 @@ from keyquorum_core.changes.owners import (
     service_topic,
     withdrawn,
 )
+from keyquorum_core.changes.state import meaning
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -76,7 +77,7 @@ class Rights:
             if any(each.means != signer.fingerprint for each in heirs):
                 step = f"Ask {about.owner} to create it again."
                 raise RefusedError(Reason.GRANT, f"{what} was listed by an heir that has not signed it", next_step=step)
-            self._require_decided(self._is_decided(topic, header, entry, signer), what)
+            self._require_decided(self._is_decided(topic, header, entry), what)
             return
         # The coordinator could use a grant whose change it reported as failed.
         if grant.listed:
@@ -191,15 +192,15 @@ class Rights:
         marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id, listed=listed)
         return self._old.has(owner, own_id) or any(self._changes.has(each) for each in marks)
 
-    def _is_decided(self, topic: Topic, header: DataSetHeader, entry: ListedGrant, signer: PublicIdentity) -> bool:
-        """Whether the decided value allows this grant too. It could list the id, and still refuse the grant."""
-        decided = self._changes.decided(topic)
-        if decided is None or decided.means != header.digest:
+    def _is_decided(self, topic: Topic, header: DataSetHeader, entry: ListedGrant) -> bool:
+        """Whether the decided changes allow a grant that the newest allow. They could list its id, and refuse it."""
+        changes, mark = self._changes, listed_by(header.description.owner_identity, entry.id)
+        decided, heir = changes.decided(topic), changes.decided(mark)
+        if decided is None or (heir is not None and heir.means != meaning(mark, changes)):
             return False
-        if entry not in DataSetValue.of(decided.content).grants:
-            return False
-        heir = self._changes.decided(listed_by(header.description.owner_identity, entry.id))
-        return heir is None or heir.means == signer.fingerprint
+        if decided == changes.newest(topic):
+            return True
+        return decided.means == header.digest and entry in DataSetValue.of(decided.content).grants
 
     @staticmethod
     def _require_decided(is_decided: bool, what: str) -> None:
