@@ -113,13 +113,18 @@ class Destroying:
             )
 
     def _retired_at(self, row: EpochRow) -> int | None:
-        """When the epoch was retired, unless no decided epoch has taken its place."""
+        """When the epoch's retention began. None if no decided epoch has taken its place."""
         seat = self._seat
+        if row.retired_at is None:
+            return None
         followed_at = seat.keystore.followed_at(row.key_id, row.epoch)
+        # An undecided certificate retires the epoch, but owners cannot rewrap their data before the next one is active.
+        if followed_at is not None:
+            return max(row.retired_at, followed_at)
         # A liar could testify that an active epoch was retired long ago, and so have it erased.
-        if seat.restore_state.mark is not None and row.retired_at is not None:
-            return None if followed_at is None else max(row.retired_at, followed_at)
-        if not seat.changes.cluster_id or followed_at is not None:
+        if seat.restore_state.mark is not None:
+            return None
+        if not seat.changes.cluster_id:
             return row.retired_at
         decided = seat.changes.decided(key_topic(row.key_id))
         # A certificate in a fork must not cause the erasure of the only epoch that can serve.
