@@ -147,7 +147,8 @@ class Restoration:
         try:
             proof = self._judge(mark, nonce, now, testimonies)
         except KeyquorumError as error:
-            self._refused = error.message
+            # A parser's error can quote unsigned bytes. The coordinator could advise this custodian's admin with them.
+            self._refused = "a testimony cannot be read" if isinstance(error, MalformedError) else error.message
             if "peer" in error.details:
                 self._objected_at.setdefault(error.details["peer"], now)
             raise

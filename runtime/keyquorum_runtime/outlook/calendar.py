@@ -74,7 +74,9 @@ class CalendarEntry:
     def read(said: pb.End) -> CalendarEntry:
         """The entry that another process reports."""
         at = min(said.at, LAST_SECOND)
-        return CalendarEntry(at, said.kind[:16], said.what[:200], said.then[:200], said.remedy[:300])
+        # With line feeds, the reporter could write rows that look like verified entries.
+        what, then, remedy = (" ".join(each.split()) for each in (said.what[:200], said.then[:200], said.remedy[:300]))
+        return CalendarEntry(at, said.kind[:16], what, then, remedy)
 
     @property
     def notice(self) -> int:

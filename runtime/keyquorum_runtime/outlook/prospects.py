@@ -89,7 +89,8 @@ class Prospect:
     @property
     def verified(self) -> bool:
         """Whether custodians' signatures prove the state. The coordinator can invent a failure, and its subject."""
-        return self.works or (self.state == "ended" and not self.unconfirmed_by)
+        # It can also show an expired or forged right under the name of one that still works.
+        return self.works
 
     @property
     def label(self) -> str:

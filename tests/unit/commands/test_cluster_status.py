@@ -451,7 +451,7 @@ async def test_the_calendar_joins_what_custodians_report_and_warns_of_near_ends(
     lines = icalendar(status.calendar, "demo", now).split(b"\r\n")
     assert max(map(len, lines)) <= 75
     assert [each.decode() for each in lines].count("END:VEVENT") == len(status.calendar)
-    assert b"inventory  END:VEVENT\\;" in b"".join(lines)
+    assert b"inventory END:VEVENT\\;" in b"".join(lines)
 
 
 async def test_what_several_custodians_say_is_shown_once(world: World, tmp_path: Path) -> None:

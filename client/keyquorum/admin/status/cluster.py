@@ -226,7 +226,8 @@ async def cluster_status(
     ended = {} if stated is None else await asyncio.to_thread(known_to_have_ended, profile, keys)
     if doubted := doubted | ended.keys():
         keys = tuple(replace(key, verified=False) if (key.key_id, key.epoch) in doubted else key for key in keys)
-    of_keys = (*last.findings, *ended.values())
+    found = (replace(each, verified=False) if doubted else each for each in last.findings)
+    of_keys = (*found, *ended.values())
     # A coordinator that names no keys, and passes on no statements, must not look healthy.
     if stated is not None and not reachable:
         of_keys = (Finding(True, "custodians", "no quorum has signed that it serves"), *of_keys)

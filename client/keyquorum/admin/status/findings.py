@@ -167,7 +167,7 @@ def outlook_findings(
     stopped = quorum.is_qualified([each.custodian for each in serving]) and not quorum.is_qualified(for_workers)
     for why in sorted({each.refuses_workers for each in serving} - {""}):
         names = ", ".join(each.custodian for each in serving if each.refuses_workers == why)
-        signed = all(each.verified for each in serving)
+        signed = all(each.verified for each in (custodians if stopped else serving))
         yield Finding(stopped, "workers", f"they get no keys from {names}: {why}", verified=signed)
     if held := [f"{each.custodian} ({each.quarantines})" for each in custodians if each.quarantines]:
         step = "Their admins run: keyquorum-custodian quarantine list"

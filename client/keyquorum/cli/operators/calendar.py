@@ -48,9 +48,10 @@ def calendar(
         for each in entries:
             left = f"in {span(each.at - status.now)}" if status.now < each.at else "ENDED"
             where = f" ({', '.join(each.custodians)})" if each.custodians else ""
-            source = "" if each.verified else " (the coordinator's word)"
-            output.line(f"{moment(each.at)}  {left:<10} {each.what}{where}{source}")
-            output.line(f"    Then {each.then}. {each.remedy}")
+            # The mark is first, so that a long text cannot push it into another row.
+            source = "" if each.verified else "(the coordinator's word) "
+            output.detail(f"{moment(each.at)}  {left:<10} {source}{each.what}{where}")
+            output.detail(f"    Then {each.then}. {each.remedy}")
 
 
 def _of_owner(client: Client) -> Iterator[CalendarEntry]:

@@ -146,18 +146,25 @@ def _prospects(kind: str, prospects: Sequence[Prospect], now: int) -> Sequence[T
     """One row for all of a kind. The findings name those that need attention."""
     working = [each for each in prospects if each.works]
     failing = any(each.state in ("fails", "unknown") for each in prospects)
-    count = Text(f"{len(working)} of {len(prospects)}{'*' * failing}", style="bold red" if failing else "green")
+    star = "" if all(each.verified for each in prospects) else "*"
+    count = Text(f"{len(working)} of {len(prospects)}{star}", style="bold red" if failing else "green")
     if not working:
         return Text(_PLURALS[kind]), count, Text("-"), Text("-")
     losses, first = min(each.losses for each in working), min(working, key=lambda each: each.stops_at)
-    stops = f"in {span(first.stops_at - now)}, on {utc(first.stops_at)[:10]}: {_inline(first.stops_because)}"
+    date = utc(first.stops_at)[:10] + _star_of_date(first)
+    stops = f"in {span(first.stops_at - now)}, on {date}: {_inline(first.stops_because)}"
     return Text(_PLURALS[kind]), count, Text(_any(losses), style="green" if losses else "yellow"), Text(stops)
 
 
 def _prospect(each: Prospect, star: str) -> Sequence[Text]:
     state = Text(each.state, style={"works": "green", "ended": "dim"}.get(each.state, "bold red"))
-    stops = f"{utc(each.stops_at)[:16]}: {each.stops_because}" if each.works else each.cause + star
+    stops = f"{utc(each.stops_at)[:16]}{_star_of_date(each)}: {each.stops_because}" if each.works else each.cause + star
     return Text(_inline(each.label)), state, Text(_any(each.losses) if each.works else "-"), Text(_inline(stops))
+
+
+def _star_of_date(each: Prospect) -> str:
+    """The coordinator can make a stop earlier by withholding a statement."""
+    return "*" if each.refusals else ""
 
 
 def _shown(keys: Sequence[KeyHealth]) -> Sequence[KeyHealth]:
