@@ -10,6 +10,7 @@ import ssl
 import threading
 import time
 from collections import deque
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -168,17 +169,28 @@ class Board:
                 return certify_replica(
                     self.config, self.register.roster, self.listed, member, caller.replica, caller.csr
                 )
-            note = f"certificate {member.digest}"
-            if not self.memory.get(note):
-                # A new or restored board must not certify a stolen key again.
-                issued = self._kept_certificate(str(member), member.digest)
-                if not issued:
-                    issued = load_authority(self.config).certify(
-                        member.cluster, member.role, member.name, member.parts["csr"], now=int(time.time())
-                    )
-                    self._keep_certificate(member, issued)
-                self.memory.note(**{note: issued})
-            return self.memory.get(note)
+            return self._only_certificate(member, int(time.time()))
+
+    def use_ticket(self, name: str, now: int) -> None:
+        """Issues the one certificate of ``"ROLE NAME"`` at this time, unless that member has already asked for it."""
+        with self._lock, suppress(RefusedError):  # a removed member must not displace its successor's certificate
+            for member in self._tickets.values():
+                if str(member) == name and member.parts.get("csr"):
+                    self._require_not_removed(name, member.digest)
+                    self._only_certificate(member, now)
+
+    def _only_certificate(self, member: JoinRequest, now: int) -> bytes:
+        note = f"certificate {member.digest}"
+        if not self.memory.get(note):
+            # A new or restored board must not certify a stolen key again.
+            issued = self._kept_certificate(str(member), member.digest)
+            if not issued:
+                issued = load_authority(self.config).certify(
+                    member.cluster, member.role, member.name, member.parts["csr"], now=now
+                )
+                self._keep_certificate(member, issued)
+            self.memory.note(**{note: issued})
+        return self.memory.get(note)
 
     def learn(self, *items: bytes, decided: str = "") -> Register:
         """Adds the valid items. Also notices expired items, and changes that a command made.

@@ -210,7 +210,11 @@ class Steps:
 
     def _require_current(self, plan: CeremonyPlan) -> None:
         """Raises :class:`UnavailableError`, so that a coordinator tries again, or rotates without this custodian."""
-        if plan.kind not in MAKING or plan.is_first:
+        changes = self._seat.changes
+        is_rotation = plan.kind in MAKING and not plan.is_first
+        # Until this custodian has accepted a continuation, it lacks the restrictions that the old log had.
+        in_new_log = not changes.decided_size and len(changes.logs()) > 1
+        if not is_rotation and not (plan.kind is Kind.DESTROY and in_new_log):
             return
         try:
             # The coordinator could hide a stricter policy. Unlike an erasure, a certificate does not name it.

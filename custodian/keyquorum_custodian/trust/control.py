@@ -293,7 +293,8 @@ class Control:
             present = self.identity(transfer.owner)
         except KeyquorumError:
             # The list that has ended the admin's file may have meant someone else, whose request was withheld.
-            added = self._owners.by_hand().get(transfer.owner)
+            # A file from the board stays until its removal is accepted, so an undecided one frees no name.
+            added = self._owners.in_file(transfer.owner)
             if added is None or self.is_retired(added) or self.acting_for(transfer.owner) != transfer.owner:
                 return  # the owner is gone
             present = added

@@ -111,6 +111,11 @@ class Owners:
         self._refresh(tuple(name for name, _ in listed))
         return frozenset((name, request) for name, request in listed if self._requests.get(name) != request)
 
+    def in_file(self, name: str) -> PublicIdentity | None:
+        """The identity in this owner's file, also if it no longer counts. Raises like :meth:`all`."""
+        self._refresh((name,))
+        return self._identities.get(name)
+
     def fingerprint_in_file(self, name: str) -> str:
         """According to the last look at the files, also if the owner no longer counts. Empty without a file."""
         return self._identities[name].fingerprint if name in self._identities else ""

@@ -1,0 +1,84 @@
+"""Probes for half-read continuations, undecided removals and the board's certificates."""
+
+import shutil
+import time
+
+import pytest
+
+from keyquorum_coordinator.board.store import Board
+from keyquorum_core.errors import KeyquorumError, RefusedError
+from keyquorum_core.operators.bulletin import peek_bulletin
+from tests.adversarial.joining import test_certificates_of_removed_members as members
+from tests.adversarial.joining.test_removals_after_a_restore import certified
+from tests.adversarial.ledger import test_documents_in_ledger
+from tests.adversarial.operators.test_owners_added_by_hand import fresh
+from tests.support import ceremonies
+from tests.support.scenes import transfers
+from tests.support.scenes.transitions import continue_log, vouch
+
+founded, scene, cluster = members.founded, members.scene, test_documents_in_ledger.cluster
+
+
+@pytest.fixture
+def owners(tmp_path):
+    made = transfers.Scene(tmp_path / "c")
+    yield made
+    made.committee.close()
+
+
+@pytest.mark.parametrize("removal", ["undecided", "lost", "decided"])
+def test_only_a_decided_removal_frees_a_name_for_a_transfer(owners, removal):
+    owners.joins(fresh(owners))
+    owners.announce(fresh(owners), by_operators=True, name="dora")
+    if removal != "decided":
+        owners.miss_decisions()
+    owners.lists()
+    if removal == "lost":
+        owners.continues(*list(owners.committee.ledger.contents)[:-1])
+    owners.deliver()
+    assert owners.offers() == []
+    owners.passes(transfers.PERIOD)
+    assert len(owners.offers()) == (3 if removal == "decided" else 0)
+
+
+def test_an_unused_ticket_replaces_no_withdrawn_certificate(scene, tmp_path):
+    """A member that had a profile before it joined never asks the board for a certificate."""
+    scene.join("owner", "carol")
+    members.agree(scene, owners={"alice": scene.request("alice").words, "carol": scene.request("carol").words})
+    assert "owner carol" in scene.board.members()
+    scene.coordinator("issue-cert", "--role", "owner", "--name", "carol", "--replace", "--out", tmp_path / "out")
+    time.sleep(1)
+    assert not members.is_admitted(scene, certified(scene.board, scene, "carol"))
+
+
+@pytest.mark.parametrize("read", ["half", "the decided changes"])
+def test_a_revoked_policy_permits_no_erasure_in_a_refused_continuation(cluster, read):
+    committee = cluster.committee
+    cluster.enter(policy := cluster.policy("medical"))
+    body = cluster.body_revoking("a" * 64)
+    body["revoked"].append({"target": "policy", "subject": peek_bulletin(policy).digest, "reason": "test", "at": 1})
+    cluster.enter(cluster.change("revocations", body), decided=False)
+
+    def consent():
+        erasure = ceremonies.Destroy(committee, "key-1", 1)
+        ceremonies.approve(committee, "ch-1", erasure.envelope)
+        erasure.propose_one("ch-1")
+
+    with pytest.raises(RefusedError, match="revoked"):
+        cluster.node.gate.require_policy()
+    shown = list(committee.ledger.contents)[: -2 if read == "half" else -1]
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, shown)
+    assert vouch(committee, ["ch-1"])
+    with pytest.raises(KeyquorumError, match="does not continue"):
+        consent()
+
+
+def test_an_upgraded_board_keeps_its_certificates_under_a_renewed_authority(scene, tmp_path):
+    first = members.mallory(scene)
+    shutil.rmtree(scene.root / "main/certified")
+    Board(scene.board.config)
+    scene.coordinator("renew-authority")
+    after = members.new_board(scene, tmp_path)
+    after.board.learn(scene.board.listed.envelope, scene.request("mallory").encode())
+    assert certified(after.board, scene, "mallory").certificate == first.certificate
+    assert members.is_admitted(after, first)
