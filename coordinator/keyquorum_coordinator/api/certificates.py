@@ -26,6 +26,7 @@ from keyquorum_runtime.rpc.guard import Peer, peer_of
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.certificates import (
     DAY,
+    EARLY,
     RENEW_BEFORE,
     CertificateAuthority,
     TlsIdentity,
@@ -55,6 +56,8 @@ REFUSED: Final = "callers-refused.json"
 """For each caller, the moment before which its certificates were withdrawn. `issue-cert --replace` writes it."""
 _SEEN: Final = "callers.json"
 _FORGET_AFTER: Final = 30 * DAY
+_WITHDRAWAL_SECONDS: Final = 60
+"""The longest time that a withdrawal may take, from choosing its date to storing it."""
 _MAX_SEEN: Final = 100_000
 _MAX_FILE: Final = 16 << 20
 _CALLER: Final = re.compile(r"(?:owner|operator|worker) [a-z0-9-]{1,64}", re.ASCII)
@@ -152,9 +155,12 @@ class Callers:
         """A certificate (PEM) for the caller's present name and key. Raises the errors of
         :meth:`CertificateAuthority.renew`."""
         authority = load_authority(self._config)
-        made = authority.renew(peer.cluster, peer.role, peer.name, peer.certificate, now=int(self._clock()))
+        now, (begins, ends) = int(self._clock()), dates_of(peer.certificate)
+        # A thief could renew in a loop, and get a date that a withdrawal at this moment does not cover.
+        dated = max(begins + EARLY, now - _WITHDRAWAL_SECONDS)
+        made = authority.renew(peer.cluster, peer.role, peer.name, peer.certificate, now=dated)
         self._note(replace(peer, certificate=made))
-        caller, ends, now = f"{peer.role} {peer.name}", dates_of(peer.certificate)[1], int(self._clock())
+        caller = f"{peer.role} {peer.name}"
         before, first, _ = self._renewed.get(caller, (0, 0, 0))
         self._renewed[caller] = ends, first if before == ends else now, now
         _log.info("certificate.renewed", role=peer.role, name=peer.name, expires=dates_of(made)[1])

@@ -10,7 +10,6 @@ import ssl
 import threading
 import time
 from collections import deque
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -36,7 +35,7 @@ from keyquorum_runtime.joining.memory import MAX_PER_SIGNER, JoiningStore
 from keyquorum_runtime.timestamps import utc
 from keyquorum_runtime.tls.certificates import EARLY, TlsIdentity, dates_of, self_signed
 
-__all__ = ["Board", "create_board"]
+__all__ = ["Board", "create_board", "withdraw_ticket"]
 
 _MAX_STRANGERS: Final = 1024
 _REQUEST_BYTES: Final = MAX_BOARD // 4
@@ -70,6 +69,22 @@ def create_board(config: CoordinatorConfig, address: str, listen: str) -> None:
     pin = pin_of(ssl.PEM_cert_to_DER_cert(identity.certificate.decode()))
     link = Link(f"{host}:{listen.rpartition(':')[2]}", config.cluster, pin, bytes(20))
     make_request(config.directory, link, "coordinator", config.name, parts)
+
+
+def withdraw_ticket(config: CoordinatorConfig, name: str) -> None:
+    """Notes that a withdrawal includes the certificate that the listed ``"ROLE NAME"`` may still fetch."""
+    # A new or restored board lacks the request. Only the last list has its digest then.
+    lines = content_of(config.path(_LAST_LIST)).decode(errors="replace").splitlines()
+    digests = {line.partition(" ")[0] for line in lines if line.endswith(f" {name}")}
+    if known := json.loads(JoiningStore(config.directory).get("members") or "{}").get(name):
+        digests.add(known)
+    if digests:
+        make_folder(config.path(_CERTIFIED))
+        replace_file(_withdrawal_file(config, name), "\n".join(sorted(digests)).encode())
+
+
+def _withdrawal_file(config: CoordinatorConfig, name: str) -> Path:
+    return config.path(_CERTIFIED) / f"withdrawn-{name.replace(' ', '-')}"
 
 
 def _full() -> RefusedError:
@@ -171,20 +186,15 @@ class Board:
                 )
             return self._only_certificate(member, int(time.time()))
 
-    def use_ticket(self, name: str, now: int) -> None:
-        """Issues the one certificate of ``"ROLE NAME"`` at this time, unless that member has already asked for it."""
-        with self._lock, suppress(RefusedError):  # a removed member must not displace its successor's certificate
-            for member in self._tickets.values():
-                if str(member) == name and member.parts.get("csr"):
-                    self._require_not_removed(name, member.digest)
-                    self._only_certificate(member, now)
-
     def _only_certificate(self, member: JoinRequest, now: int) -> bytes:
         note = f"certificate {member.digest}"
         if not self.memory.get(note):
             # A new or restored board must not certify a stolen key again.
             issued = self._kept_certificate(str(member), member.digest)
             if not issued:
+                # `join` needs a certificate to finish, so the member gets one from before the withdrawal.
+                if member.digest.encode() in content_of(_withdrawal_file(self.config, str(member))).split():
+                    now = refused_before(self.config, str(member)) + EARLY - 1
                 issued = load_authority(self.config).certify(
                     member.cluster, member.role, member.name, member.parts["csr"], now=now
                 )

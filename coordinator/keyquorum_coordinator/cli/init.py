@@ -11,7 +11,7 @@ import shutil
 from pathlib import Path
 
 from keyquorum_coordinator.api.certificates import load_authority, refuse_earlier
-from keyquorum_coordinator.board.store import Board
+from keyquorum_coordinator.board.store import withdraw_ticket
 from keyquorum_coordinator.config import (
     CONFIG_NAME,
     CoordinatorConfig,
@@ -33,7 +33,6 @@ from keyquorum_core.errors import MalformedError, Reason, StateError, Unavailabl
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_runtime.disk.atomic import publish, replace_file, write_staged
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.listeners.ports import choose_port, parse_address
 from keyquorum_runtime.tls.certificates import CertificateAuthority, dates_of, self_signed, spiffe_id
 
@@ -133,8 +132,7 @@ def issue_certificate(
     if replace:
         refuse_earlier(config, role, name, dates_of(files[f"{name}-cert.pem"][0])[0])
         # A thief of the folder could ask the board for a certificate that its member has never fetched.
-        if JoiningStore(config.directory).begun:
-            Board(config).use_ticket(f"{role} {name}", now - 1)
+        withdraw_ticket(config, f"{role} {name}")
     return spiffe_id(config.cluster, role, name)
 
 

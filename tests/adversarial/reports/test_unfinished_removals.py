@@ -1,13 +1,16 @@
-"""Probes for half-read continuations, undecided removals and the board's certificates."""
+"""No undecided removal frees a name, and no ticket, renewal or continuation gets around a withdrawal."""
 
 import shutil
 import time
 
 import pytest
 
+from keyquorum_coordinator.api.certificates import Callers
 from keyquorum_coordinator.board.store import Board
+from keyquorum_coordinator.cli.init import issue_certificate
 from keyquorum_core.errors import KeyquorumError, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_runtime.rpc.guard import Peer
 from tests.adversarial.joining import test_certificates_of_removed_members as members
 from tests.adversarial.joining.test_removals_after_a_restore import certified
 from tests.adversarial.ledger import test_documents_in_ledger
@@ -41,14 +44,47 @@ def test_only_a_decided_removal_frees_a_name_for_a_transfer(owners, removal):
     assert len(owners.offers()) == (3 if removal == "decided" else 0)
 
 
-def test_an_unused_ticket_replaces_no_withdrawn_certificate(scene, tmp_path):
-    """A member that had a profile before it joined never asks the board for a certificate."""
+def replaced(scene, name, out):
+    said = scene.coordinator("issue-cert", "--role", "owner", "--name", name, "--replace", "--out", out)
+    assert "spiffe://" in said
+    return Peer("demo", "owner", name, (out / f"{name}-cert.pem").read_bytes())
+
+
+@pytest.mark.parametrize("state", ["running", "restored", "new", "lost"])
+def test_an_unused_ticket_ends_whatever_the_board_remembers(scene, tmp_path, state):
+    backup = shutil.copy(scene.board.memory.path, tmp_path)
     scene.join("owner", "carol")
-    members.agree(scene, owners={"alice": scene.request("alice").words, "carol": scene.request("carol").words})
-    assert "owner carol" in scene.board.members()
-    scene.coordinator("issue-cert", "--role", "owner", "--name", "carol", "--replace", "--out", tmp_path / "out")
-    time.sleep(1)
-    assert not members.is_admitted(scene, certified(scene.board, scene, "carol"))
+    members.agree(scene, owners={name: scene.request(name).words for name in ("alice", "carol")})
+    items, after = scene.board.memory.items(), scene
+    if state == "restored":
+        shutil.copy(backup, scene.board.memory.path)
+    elif state == "new":
+        after = members.new_board(scene, tmp_path)
+    elif state == "lost":
+        scene.board.memory.path.unlink()
+    issued = replaced(after, "carol", tmp_path / "out")
+    if state == "lost":
+        shutil.copy(backup, scene.board.memory.path)
+    board = scene.board if state == "running" else Board(after.board.config)
+    board.learn(*items)
+    assert members.is_admitted(after, issued)
+    assert not members.is_admitted(after, certified(board, scene, "carol"))
+
+
+@pytest.mark.parametrize("late", [0, 5])
+def test_no_renewal_during_a_withdrawal_outlasts_it(scene, tmp_path, late):
+    config, now = scene.board.config, int(time.time())
+
+    def issued(at, replace):
+        issue_certificate(config.directory, "owner", "erin", tmp_path / str(at), now=at, replace=replace)
+        return Peer("demo", "owner", "erin", (tmp_path / str(at) / "erin-cert.pem").read_bytes())
+
+    def renewed(peer):
+        return Peer("demo", "owner", "erin", Callers(config, lambda: now + late).renew(peer))
+
+    stolen = renewed(renewed(issued(now - 100, False)))
+    assert members.is_admitted(scene, renewed(issued(now, True)))
+    assert not members.is_admitted(scene, stolen)
 
 
 @pytest.mark.parametrize("read", ["half", "the decided changes"])
