@@ -30,10 +30,12 @@ from keyquorum_core.ceremony.rebuild import (
     seal_gift,
 )
 from keyquorum_core.ceremony.states import MAKING, Kind, State, Step
+from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.keys.epochs import hold
 from keyquorum_custodian.keystore.records import (
@@ -165,6 +167,22 @@ class Rebuilding:
                 expected=f"a plan to {expected} it",
                 actual=f"a plan to {plan.kind} it",
             )
+        # A rival roster could win, and the seeds would stay with a machine that never was a custodian.
+        if plan.kind is Kind.REPLACE and not self._is_decided(plan.target):
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                f"the roster with the new keys of {plan.target} is not decided yet",
+                next_step="`keyquorum cluster status` says who is missing. Order the replacement again afterwards.",
+            )
+
+    def _is_decided(self, name: str) -> bool:
+        """Whether the decided roster has this custodian with its present keys, if the ledger decides."""
+        changes, present = self._seat.changes, self._seat.roster.custodian(name)
+        if not changes.cluster_id:
+            return True
+        decided = changes.decided(ROSTER)
+        custodians = peek_roster(decided.content).custodians if decided else ()
+        return any(each.id == name and present.has_keys_of(each) for each in custodians)
 
     async def is_for_newcomer(self, plan: CeremonyPlan) -> bool:
         """Whether a repair is this custodian's first gift to keys that have joined the key in a rotation."""

@@ -294,13 +294,25 @@ class Control:
         except KeyquorumError:
             # The list that has ended the admin's file may have meant someone else, whose request was withheld.
             # A file from the board stays until its removal is accepted, so an undecided one frees no name.
-            added = self._owners.in_file(transfer.owner)
-            if added is None or self.is_retired(added) or self.acting_for(transfer.owner) != transfer.owner:
+            added = self._last_in_file(transfer.owner)
+            if added is None:
                 return  # the owner is gone
             present = added
         # That owner would lose its name by a transfer that it cannot cancel.
         if present != transfer.identity and present.fingerprint != transfer.heir_fingerprint:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.owner} has another identity")
+
+    def _last_in_file(self, name: str) -> PublicIdentity | None:
+        """The identity that would control this name if every file counted, and every step in this log were decided."""
+        # Kept steps are repeated one by one, so the last heir of a kept chain is no third identity.
+        heir = name if self._with_kept else self.acting_for(name)
+        found = self._owners.in_file(heir)
+        if found is None or self.is_retired(found) or self.acting_for(name) != heir:
+            return None
+        # A later owner can get the heir's name.
+        if heir != name and found.fingerprint != self._steps_of(name)[-1][0].heir_fingerprint:
+            return None
+        return found
 
     def _steps_from(self, identity: PublicIdentity) -> _Steps:
         return steps_from(identity.fingerprint, self._mark)

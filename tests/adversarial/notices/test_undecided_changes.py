@@ -4,13 +4,17 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum_core.ceremony.plan import Kind
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import REVOCATIONS
 from tests.adversarial.ledger import test_documents_in_ledger, test_owners_changes
+from tests.adversarial.promises import test_epochs_in_the_ledger
+from tests.support.ceremonies import Rebuild, refused
 from tests.support.scenes.changes import enter, owners_change
-from tests.support.scenes.transitions import continue_log, vouch
+from tests.support.scenes.transitions import approve, continue_log, knowing_decided, next_roster, vouch
 
 cluster, scene = test_documents_in_ledger.cluster, test_owners_changes.scene
+committee = test_epochs_in_the_ledger.committee
 OLD = "a" * 64
 
 
@@ -65,3 +69,22 @@ def test_an_undecided_list_starts_no_grant_that_the_decided_one_refuses(scene, d
     committee.ledger.enter(scene.listing(grant))
     scene.refuses(scene.hidden(grant, committee.ledger, [scene.first, scene.second]), "LEDGER_UNWITNESSED")
     scene.serves(grant)
+
+
+def test_a_replacement_gets_seeds_only_when_its_roster_is_decided(committee):
+    *givers, target = committee.ids
+    committee.close()
+    committee.directory(target).rename(committee.folder / "lost")
+    next_roster(committee, replace=target)
+    vouch(committee)
+    ceremony = Rebuild(committee, "key-1", 1, target, kind=Kind.REPLACE)
+    for name in givers:
+        assert "not decided yet" in refused(Reason.LEDGER_UNWITNESSED, ceremony.propose_one, name).message
+    for name in givers:
+        approve(committee.nodes[name], "lost-custodian")
+    vouch(committee)
+    assert knowing_decided(committee, committee.roster_envelope) >= set(givers)
+    for name in givers:
+        refused(Reason.APPROVAL, ceremony.propose_one, name)
+        approve(committee.nodes[name], "replace")
+        ceremony.propose_one(name)

@@ -1,0 +1,44 @@
+"""An heir keeps an inherited name until its removal, or its own transfer, is decided."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.adversarial.operators.test_owners_added_by_hand import fresh
+from tests.adversarial.reports import test_unfinished_removals
+from tests.support.scenes.changes import enter
+from tests.support.scenes.transfers import PERIOD
+
+owners = test_unfinished_removals.owners
+
+
+@pytest.mark.parametrize("removal", ["undecided", "lost", "decided"])
+def test_only_a_decided_removal_of_an_heir_frees_the_inherited_name(owners, removal):
+    owners.joins(dora := fresh(owners))
+    owners.transfer(heir=dora)
+    owners.announce(fresh(owners), by_operators=True)
+    owners.passes(PERIOD)
+    assert owners.offers() == []
+    if removal != "decided":
+        owners.miss_decisions()
+    owners.lists()
+    if removal == "lost":
+        owners.continues(*list(owners.committee.ledger.contents)[:-1])
+    owners.deliver()
+    assert owners.offers() == []
+    owners.passes(PERIOD)
+    enter(owners.committee, *(words := owners.offers()))
+    gets_key = owners.asks(replace(owners.bob, name="hospital"), key_id="key-2") == "ok"
+    assert (len(words), gets_key) == ((3, True) if removal == "decided" else (0, False))
+
+
+def test_the_undecided_end_of_a_transfer_frees_no_name(owners):
+    owners.announce(heir=owners.admit("carol"))
+    owners.announce(fresh(owners), by_operators=True)
+    owners.passes(PERIOD)
+    words = owners.offers()
+    assert len(words) == 3
+    owners.miss_decisions()
+    enter(owners.committee, *words)
+    owners.passes(PERIOD)
+    assert len(owners.offers()) == 0
