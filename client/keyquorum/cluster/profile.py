@@ -142,16 +142,27 @@ class Profile:
         """Remember that the epochs up to this one have ended. ``stated_under`` is the digest of the quorum's roster."""
         self._ended.note(stated_under, key_id, epoch)
 
-    def advance(self, envelopes: Sequence[bytes]) -> None:
+    def fork_points(self) -> dict[str, Roster]:
+        """The predecessors at which a rival of the pinned roster may begin, by digest."""
+        found, digest = dict[str, Roster](), self.roster.previous
+        # Operators who were replaced since must not get their say back.
+        while (each := self.earlier.get(digest)) and each.cluster_id and _pins(each) == _pins(self.roster):
+            found[digest], digest = each, each.previous
+        return found
+
+    def advance(self, envelopes: Sequence[bytes], *, decided: bool = False) -> None:
         """Pin the last of a chain of rosters, here and in the file if it can be written.
 
-        Raises the errors of :func:`open_successor`."""
-        newest, envelope, _ = pins_of(envelopes, self.roster)
-        earlier = {each.digest: each for each in (self.roster, *map(peek_roster, envelopes[:-1]))}
+        A chain that is ``decided`` may begin at one of the :meth:`fork_points`. Raises the errors of
+        :func:`open_successor`."""
+        start = _start(self, envelopes) if decided else self.roster
+        newest, envelope, _ = pins_of(envelopes, start)
+        earlier = {each.digest: each for each in (start, *map(peek_roster, envelopes[:-1]))}
         self._pin(newest, envelope, earlier)
         if self.path is not None:
             with suppress(KeyquorumError):  # it is read-only, or another process was faster
-                follow_profile(self.path, envelopes)
+                saved = load_profile(self.path, expired=True)
+                _save(self.path, saved, _start(saved, envelopes) if decided else saved.roster, envelopes)
 
     def follow_file(self) -> None:
         """Pin the file's roster, if another process has moved it to a later version."""
@@ -292,6 +303,18 @@ def load_profile(
     )
 
 
+def _pins(roster: Roster) -> bytes:
+    return operators_file(roster.operator_identities(), roster.operator_threshold)
+
+
+def _start(profile: Profile, decided: Sequence[bytes]) -> Roster:
+    """The roster that a decided chain must follow."""
+    # Custodians that are behind could take the profile back to replaced keys.
+    if peek_roster(decided[-1]).version < profile.roster.version:
+        return profile.roster
+    return profile.fork_points().get(peek_roster(decided[0]).previous, profile.roster)
+
+
 def _without_forged(newest: Roster, earlier: dict[str, Roster]) -> dict[str, Roster]:
     """All of ``earlier``, or only the predecessors of ``newest`` if these contradict one of the others."""
     linked, digest = dict[str, Roster](), newest.previous
@@ -323,8 +346,7 @@ def pins_of(envelopes: Sequence[bytes], current: Roster) -> tuple[Roster, bytes,
 
     before = follow(current, envelopes[:-1])
     newest = follow(before, envelopes[-1:])
-    operators = operators_file(newest.operator_identities(), newest.operator_threshold)
-    return newest, own_signatures(envelopes[-1], before), operators
+    return newest, own_signatures(envelopes[-1], before), _pins(newest)
 
 
 def follow_profile(path: Path, envelopes: Sequence[bytes], *, now: int | None = None) -> Roster:
@@ -335,19 +357,30 @@ def follow_profile(path: Path, envelopes: Sequence[bytes], *, now: int | None = 
     a consistent profile. Raises the errors of :func:`open_successor`, and ``STORAGE``.
     """
     profile = load_profile(path, now=now, expired=True)
-    newest, envelope, operators = pins_of(envelopes, profile.roster)
+    return _save(path, profile, profile.roster, envelopes)
+
+
+def _save(path: Path, profile: Profile, start: Roster, envelopes: Sequence[bytes]) -> Roster:
+    newest, envelope, operators = pins_of(envelopes, start)
     text = read_bytes(path, "profile").decode("utf-8")
+    same = operators == _pins(profile.roster)
+    if same:
+        pins = path.parent / parse_toml(text.encode(), f"profile {path}").text("operators", max_length=4096)
+        # The user may have pinned a higher threshold. The coordinator could leave out signatures, to break the profile.
+        open_roster(envelope, *parse_operators(read_bytes(pins, "operators file")), newest.issued_at)
     folder = path.parent / "rosters"
     make_folder(folder)
     replace_file(folder / f"{profile.roster.version}.json", profile.roster_envelope)
     for earlier in envelopes[:-1]:
         version = peek_roster(earlier).version
         replace_file(folder / f"{version}.json", earlier)
-    if (newest.operators, newest.operator_threshold) != (profile.roster.operators, profile.roster.operator_threshold):
-        name = f"operators-{newest.version}.json"
+    # The files of a lost roster of this version are in use until the profile is replaced.
+    ending = f"{newest.version}.json" if start is profile.roster else f"{newest.version}-{newest.digest[:16]}.json"
+    if not same:
+        name = f"operators-{ending}"
         replace_file(path.parent / name, operators)
         text = _replaced(text, "operators", name)
-    name = f"roster-{newest.version}.json"
+    name = f"roster-{ending}"
     replace_file(path.parent / name, envelope)
     text = _replaced(_replaced(text, "roster", name), "roster_sha256", newest.digest)
     replace_file(path, text.encode())

@@ -98,6 +98,15 @@ class Statements:
                 return digest
         return ""
 
+    def has_decided_roster(self, digest: str) -> bool:
+        """Whether a quorum states this roster as the decided one, whichever roster its members use."""
+        stating = [
+            name
+            for name, each in self.under_any_roster.items()
+            if any((topic.tag, topic.decided) == (ROSTER.tag, digest) for topic in each.topics)
+        ]
+        return self._quorum.is_qualified(stating)
+
     def agreed(self, what: str, value: Callable[[Statement], T]) -> T:
         """The one value that the current statements of a quorum have. Raises ``NO_QUORUM``."""
         stating: dict[T, list[str]] = defaultdict(list)

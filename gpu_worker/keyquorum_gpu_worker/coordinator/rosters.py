@@ -147,9 +147,8 @@ class RosterInUse:
             try:
                 member = Member(roster.parent, seconds=3)
                 member.look()
-                install_roster(
-                    member.learn(read_bytes(roster, "the roster", 2 * MAX_ROSTER)), roster, self._config.operators
-                )
+                register = member.learn(read_bytes(roster, "the roster", 2 * MAX_ROSTER))
+                install_roster(register, roster, self._config.operators, is_worker=True)
             except KeyquorumError as error:
                 logger().warning("could not look for a newer roster on the board", **error.as_dict())
 

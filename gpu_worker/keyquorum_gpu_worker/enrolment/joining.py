@@ -112,5 +112,5 @@ def write_folder(member: Member, register: Register, name: str, tls: str, sectio
     elif member.memory.get("unreached"):
         # The board could fail from now on, so that the worker would keep its former operators.
         config = load_config(folder)
-        install.install_roster(register, config.roster, config.operators)
+        install.install_roster(register, config.roster, config.operators, is_worker=True)
     member.memory.note_joined()

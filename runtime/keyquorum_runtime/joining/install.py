@@ -10,7 +10,7 @@ from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, Document
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import open_roster, operators_file, parse_operators, peek_roster
+from keyquorum_core.operators.roster import Roster, open_roster, operators_file, parse_operators, peek_roster
 from keyquorum_runtime.disk.atomic import make_folder, replace_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.member import Member
@@ -53,17 +53,23 @@ def lacking(register: Register, own: JoinRequest) -> str:
     return "" if register.admitted("coordinator") else "the operators have not admitted the coordinator"
 
 
-def install_roster(register: Register, roster: Path, operators: Path, earlier: Path | None = None) -> bool:
+def install_roster(
+    register: Register, roster: Path, operators: Path, earlier: Path | None = None, *, is_worker: bool = False
+) -> bool:
     """Writes the newest roster, if it is newer than the file, and the whole chain to the folder ``earlier``.
 
-    The pinned ``operators`` are replaced only if the roster changes them. Raises the errors of :func:`open_roster`.
+    The pinned ``operators`` are replaced only if the roster changes them, or if a worker's are those of an earlier
+    roster. Raises the errors of :func:`open_roster`.
     """
     newest = register.chain[-1].roster
     old = peek_roster(content_of(roster)) if roster.exists() else None
     if old is not None and old.version >= newest.version:
         return False
     same = old and (old.operators, old.operator_threshold) == (newest.operators, newest.operator_threshold)
-    pins = content_of(operators) if same else operators_file(newest.operator_identities(), newest.operator_threshold)
+    # The coordinator could give a worker new operators while the board hides them. That does not change its pins.
+    if is_worker and content_of(operators) in (_pins(each.roster) for each in register.chain):
+        same = False
+    pins = content_of(operators) if same else _pins(newest)
     envelope = register.chain[-1].verified([newest]).envelope
     open_roster(envelope, *parse_operators(pins), int(time.time()))
     if earlier is not None:
@@ -74,6 +80,10 @@ def install_roster(register: Register, roster: Path, operators: Path, earlier: P
     replace_file(operators, pins)
     replace_file(roster, envelope)
     return True
+
+
+def _pins(roster: Roster) -> bytes:
+    return operators_file(roster.operator_identities(), roster.operator_threshold)
 
 
 def replaces(bulletin: Document, folder: Path) -> bool:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Self
 from keyquorum.admin.inbox.custodians import as_operator, newest_changes, outcomes
 from keyquorum.admin.inbox.effects import Consequence
 from keyquorum.admin.inbox.items import MAX_SKIP, REQUEST, Item, OperatorView, State
-from keyquorum.admin.inbox.joining import key_file, update_profile
+from keyquorum.admin.inbox.joining import key_file, register_of, update_profile
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.admin.operators.lineage import is_too_late
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
@@ -91,8 +91,8 @@ class Inbox:
 
     @property
     def words(self) -> str:
-        """The words that this operator reads to a new member. They cover the newest roster that the inbox has seen."""
-        chain = self._member.learn().chain
+        """The words that this operator reads to a new member. They cover the newest roster of inbox and profile."""
+        chain = register_of(self._member, self.profile).chain
         return sponsor_words(self.request, chain[-1].digest if chain else "")
 
     def items(self, everything: bool = False) -> list[Item]:

@@ -17,7 +17,7 @@ from keyquorum_runtime.joining.member import Member, check_same, make_request, o
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import follow_move
 
-__all__ = ["begin", "catch_up", "key_file", "require_not_removed", "update_profile"]
+__all__ = ["begin", "catch_up", "key_file", "register_of", "require_not_removed", "update_profile"]
 
 
 def key_file(profile: Path, role: str, name: str) -> Path:
@@ -44,6 +44,13 @@ def begin(link: str, profile: Path, role: str, name: str, passphrase: Callable[[
             parts["roster"] = pinned.digest.encode() if pinned else b""
         make_request(folder, found, role, name, parts)
     return Member(folder)
+
+
+def register_of(member: Member, profile: Path) -> Register:
+    """The member's verified documents, under the profile's roster or a later one. The profile does not change."""
+    # The profile also follows custodians. The board could hide that roster, and show documents of former operators.
+    pinned = load_profile(profile, expired=True).roster_envelope if profile.exists() else b""
+    return member.learn(pinned)
 
 
 def update_profile(member: Member, profile: Path) -> Register:

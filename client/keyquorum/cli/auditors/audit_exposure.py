@@ -112,6 +112,7 @@ def exposure(
 
 
 def _inventories(files: list[Path], profile: Path | None) -> list[Inventory]:
+    from keyquorum.admin.inbox.joining import register_of
     from keyquorum.admin.operators.bulletins import read_as
     from keyquorum_core.attestation.inventory import INVENTORY
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
@@ -123,7 +124,7 @@ def _inventories(files: list[Path], profile: Path | None) -> list[Inventory]:
         member = Member(profile.parent, seconds=10)
         with suppress(KeyquorumError):  # the last verified documents remain
             member.look()
-        if (signed := member.learn().last(INVENTORY.name)) is not None:
+        if (signed := register_of(member, profile).last(INVENTORY.name)) is not None:
             documents.append(signed.envelope)
     return [read_as(INVENTORY, each, None) for each in documents]
 

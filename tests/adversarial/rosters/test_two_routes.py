@@ -1,0 +1,75 @@
+"""A roster can reach a member in two ways. The coordinator chooses the way, and gains nothing by that."""
+
+from dataclasses import replace
+
+from keyquorum.admin.inbox.joining import catch_up
+from keyquorum.cli.auditors.audit_exposure import _inventories
+from keyquorum.cluster.profile import follow_profile, load_profile
+from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
+from keyquorum_gpu_worker.config import load_config
+from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
+from tests.adversarial.coordinator.test_lying_board import called, key_of, made
+from tests.adversarial.joining.test_used_folders import joined_before_per_leaves, left
+from tests.adversarial.ledger.test_trust_starts_today import QUINN, following
+
+__all__ = ["called", "left", "made"]
+
+
+def test_a_former_operator_gives_no_inventory_to_a_profile_with_the_present_roster(left):
+    s, profile = left.scene, left.scene.root / "bob/profile.toml"
+    joined_before_per_leaves(left, "owner", "bob")
+    true = s.board.register
+    load_profile(profile).advance([true.chain[-1].envelope])  # as after a quorum's statements
+    assert left.pinned() == true.roster.digest
+    false = sign_bulletin(replace(true.accepted["inventory"].content, version=10**6), [key_of(s, "per")])
+    # The board fails when the command begins, and answers only its second look.
+    s.board.lie = lambda items: [*(each for each in items if each != true.chain[-1].envelope), false]
+    (during,) = _inventories([], profile)
+    s.board.lie = list
+    catch_up(profile)
+    (afterwards,) = _inventories([], profile)
+    assert {during.version, afterwards.version} == {true.accepted["inventory"].version}
+
+
+def test_an_operators_words_cover_the_roster_that_its_profile_pins(left):
+    s, second = left.scene, following(left.first)
+    load_profile(s.root / "olga/profile.toml").advance([sign_roster(second, [key_of(s, "olga")])])
+    assert s.inbox("olga").words != left.words
+
+
+def test_a_worker_follows_the_board_after_new_operators_came_from_the_coordinator(left):
+    s, olga = left.scene, key_of(left.scene, "olga")
+    joined_before_per_leaves(left, "worker", "gpu-1")
+    rosters = RosterInUse(load_config(s.root / "gpu-1"))
+    added = following(rosters.current, operators=(*rosters.current.operators, Operator("quinn", QUINN.public)))
+    rosters.follow(sign_roster(added, [olga]))  # the board hides it
+    assert rosters.current == added
+    signed = [sign_roster(each, [olga, QUINN]) for each in (added, following(added))]
+    s.board.lie = lambda items: [*items, *signed]  # as an honest board
+    rosters.follow(signed[-1])
+    assert RosterInUse(load_config(s.root / "gpu-1")).current.version == added.version + 1
+
+
+def test_a_missing_signature_does_not_break_a_profile_that_pins_a_higher_threshold(left):
+    s, profile = left.scene, left.scene.root / "olga/profile.toml"
+    both, second = [key_of(s, "olga"), key_of(s, "per")], following(left.first)
+    profile.with_name("roster.json").write_bytes(sign_roster(left.first, both))
+    profile.with_name("operators.json").write_bytes(operators_file(left.first.operator_identities(), 2))
+    load_profile(profile).advance([sign_roster(second, both[:1])])
+    follow_profile(profile, [sign_roster(second, both)])
+    assert load_profile(profile).roster == second
+
+
+def test_the_board_cannot_bring_a_lost_roster_back(left):
+    s, profile = left.scene, left.scene.root / "bob/profile.toml"
+    joined_before_per_leaves(left, "owner", "bob")
+    olga, before = key_of(s, "olga"), s.board.register.roster
+    lost, true = following(before), following(before, expires_at=before.expires_at + 1)
+    s.board.lie = lambda items: [*items, sign_roster(lost, [olga])]
+    catch_up(profile)
+    assert left.pinned() == lost.digest
+    load_profile(profile).advance([sign_roster(true, [olga])], decided=True)
+    s.board.lie = lambda items: [*items, *(sign_roster(each, [olga]) for each in (lost, following(lost)))]
+    catch_up(profile)
+    assert left.pinned() == true.digest
