@@ -6,9 +6,12 @@ each certificate that it has seen, in ``callers.json``, and warns its admin by n
 
 from __future__ import annotations
 
+import fcntl
 import json
+import os
 import re
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -40,6 +43,7 @@ from keyquorum_runtime.tls.pairs import is_one_of
 __all__ = [
     "REFUSED",
     "ROLES",
+    "WITHDRAWAL_SECONDS",
     "Callers",
     "CertificatesService",
     "load_authority",
@@ -56,7 +60,7 @@ REFUSED: Final = "callers-refused.json"
 """For each caller, the moment before which its certificates were withdrawn. `issue-cert --replace` writes it."""
 _SEEN: Final = "callers.json"
 _FORGET_AFTER: Final = 30 * DAY
-_WITHDRAWAL_SECONDS: Final = 60
+WITHDRAWAL_SECONDS: Final = 60
 """The longest time that a withdrawal may take, from choosing its date to storing it."""
 _MAX_SEEN: Final = 100_000
 _MAX_FILE: Final = 16 << 20
@@ -85,7 +89,13 @@ def refuse_earlier(config: CoordinatorConfig, role: str, name: str | Iterable[st
     """From now on, refuse the certificates of one or more callers that begin before ``since``. Raises ``STORAGE``."""
     path = config.path(REFUSED)
     added = {f"{role} {each}": since for each in ([name] if isinstance(name, str) else name)}
-    replace_file(path, json.dumps(_read(path) | added, indent=1, sort_keys=True).encode())
+    with ExitStack() as stack:
+        # The board and commands write this file. One could overwrite the withdrawal of another.
+        with suppress(OSError):  # NFS locks no folders
+            folder = os.open(path.parent, os.O_RDONLY)
+            stack.callback(os.close, folder)
+            fcntl.flock(folder, fcntl.LOCK_EX)
+        replace_file(path, json.dumps(_read(path) | added, indent=1, sort_keys=True).encode())
 
 
 def next_certificate(config: CoordinatorConfig, roster: Roster, now: int) -> bytes:
@@ -157,7 +167,7 @@ class Callers:
         authority = load_authority(self._config)
         now, (begins, ends) = int(self._clock()), dates_of(peer.certificate)
         # A thief could renew in a loop, and get a date that a withdrawal at this moment does not cover.
-        dated = max(begins + EARLY, now - _WITHDRAWAL_SECONDS)
+        dated = max(begins + EARLY, now - WITHDRAWAL_SECONDS)
         made = authority.renew(peer.cluster, peer.role, peer.name, peer.certificate, now=dated)
         self._note(replace(peer, certificate=made))
         caller = f"{peer.role} {peer.name}"

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from keyquorum_coordinator.api.certificates import load_authority, refuse_earlier, refused_before
+from keyquorum_coordinator.api.certificates import WITHDRAWAL_SECONDS, load_authority, refuse_earlier, refused_before
 from keyquorum_coordinator.board.replicas import certify_replica, withdraw_replicas
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
@@ -192,15 +192,21 @@ class Board:
             # A new or restored board must not certify a stolen key again.
             issued = self._kept_certificate(str(member), member.digest)
             if not issued:
-                # `join` needs a certificate to finish, so the member gets one from before the withdrawal.
-                if member.digest.encode() in content_of(_withdrawal_file(self.config, str(member))).split():
-                    now = refused_before(self.config, str(member)) + EARLY - 1
                 issued = load_authority(self.config).certify(
-                    member.cluster, member.role, member.name, member.parts["csr"], now=now
+                    member.cluster, member.role, member.name, member.parts["csr"], now=self._date_for(member, now)
                 )
                 self._keep_certificate(member, issued)
             self.memory.note(**{note: issued})
         return self.memory.get(note)
+
+    def _date_for(self, member: JoinRequest, now: int) -> int:
+        # A withdrawal writes the two files in the opposite order.
+        withdrawn_at = refused_before(self.config, str(member)) + EARLY
+        # `join` needs a certificate to finish, so the member gets one from before the withdrawal.
+        if member.digest.encode() in content_of(_withdrawal_file(self.config, str(member))).split():
+            return withdrawn_at - 1
+        # A thief could ask during a withdrawal, and get a date that it does not cover.
+        return min(now, max(withdrawn_at, now - WITHDRAWAL_SECONDS))
 
     def learn(self, *items: bytes, decided: str = "") -> Register:
         """Adds the valid items. Also notices expired items, and changes that a command made.

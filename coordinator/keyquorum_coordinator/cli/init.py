@@ -130,9 +130,10 @@ def issue_certificate(
             Reason.STORAGE, f"could not write the certificate to {out}", actual=error.strerror
         ) from None
     if replace:
-        refuse_earlier(config, role, name, dates_of(files[f"{name}-cert.pem"][0])[0])
         # A thief of the folder could ask the board for a certificate that its member has never fetched.
         withdraw_ticket(config, f"{role} {name}")
+        # This comes last, because the board dates the certificate of a valid ticket after it.
+        refuse_earlier(config, role, name, dates_of(files[f"{name}-cert.pem"][0])[0])
     return spiffe_id(config.cluster, role, name)
 
 

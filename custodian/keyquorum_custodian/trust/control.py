@@ -249,7 +249,7 @@ class Control:
 
     def require_credible(self, transfer: Transfer) -> None:
         """This custodian can vouch for the names in a transfer. The ledger alone knows no owners."""
-        name, names, known = transfer.owner, transfer.names, {**self._owners.by_hand(), **self._owners.all()}
+        name, names, known = transfer.owner, transfer.names, self._owners.in_files()
         # The coordinator holds the key of the drills' owner.
         if self._owners.for_drills(name) or self._owners.for_drills(transfer.heir):
             raise RefusedError(Reason.CANARY, "an owner for drills can neither give nor inherit a name")

@@ -111,6 +111,11 @@ class Owners:
         self._refresh(tuple(name for name, _ in listed))
         return frozenset((name, request) for name, request in listed if self._requests.get(name) != request)
 
+    def in_files(self) -> Mapping[str, PublicIdentity]:
+        """As :meth:`all`, with the owners that no longer count."""
+        self._refresh(tuple(self._stamps))
+        return self._identities
+
     def in_file(self, name: str) -> PublicIdentity | None:
         """The identity in this owner's file, also if it no longer counts. Raises like :meth:`all`."""
         self._refresh((name,))

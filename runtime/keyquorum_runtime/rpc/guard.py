@@ -11,6 +11,7 @@ import inspect
 import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import aclosing
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -61,6 +62,10 @@ def peer_of(context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
     """
     if (acting := _acting.get()) is not None and acting[0] is context:
         return acting[1]
+    return _certified(context)
+
+
+def _certified(context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
     auth = cast(Mapping[str, list[bytes]], context.auth_context())
     names = [san.decode("utf-8", "replace") for san in auth.get("x509_subject_alternative_name", [])]
     uris = [name for name in names if name.startswith("spiffe://")]
@@ -117,6 +122,8 @@ class Guard(grpc.aio.ServerInterceptor):
     def _guarded(self, method: str, handler: grpc.RpcMethodHandler[Any, Any]) -> grpc.RpcMethodHandler[Any, Any]:
         if handler.response_streaming:
             streaming = handler.stream_stream if handler.request_streaming else handler.unary_stream
+            if not handler.request_streaming and inspect.isasyncgenfunction(streaming):
+                streaming = partial(self._send_while_admitted, streaming)
             wrapped = self._streaming(method, cast(Callable[..., Any], streaming))
             make = (
                 grpc.stream_stream_rpc_method_handler
@@ -125,6 +132,8 @@ class Guard(grpc.aio.ServerInterceptor):
             )
         else:
             single = handler.stream_unary if handler.request_streaming else handler.unary_unary
+            if handler.request_streaming:
+                single = partial(self._receive_while_admitted, cast(Callable[..., Any], single))
             wrapped = self._single(method, cast(Callable[..., Any], single))
             make = (
                 grpc.stream_unary_rpc_method_handler
@@ -158,6 +167,25 @@ class Guard(grpc.aio.ServerInterceptor):
                 expected=" or ".join(sorted(allowed)) or "no role",
                 actual=peer.role,
             )
+
+    async def _send_while_admitted(self, call: Callable[..., Any], request: Any, context: Any) -> AsyncIterator[Any]:
+        peer = _certified(context)
+        async with aclosing(call(request, context)) as responses:
+            async for response in responses:
+                # A thief could keep a stream open, and read on after its certificate was withdrawn.
+                self._admit(peer)
+                yield response
+
+    async def _receive_while_admitted(self, call: Callable[..., Any], requests: Any, context: Any) -> Any:
+        peer = _certified(context)
+
+        async def admitted() -> AsyncIterator[Any]:
+            async for request in requests:
+                # A thief could open a stream early, and write after its certificate was withdrawn.
+                self._admit(peer)
+                yield request
+
+        return await call(admitted(), context)
 
     async def _fail(self, method: str, error: Exception, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         if not isinstance(error, KeyquorumError):

@@ -42,3 +42,16 @@ def test_the_undecided_end_of_a_transfer_frees_no_name(owners):
     enter(owners.committee, *words)
     owners.passes(PERIOD)
     assert len(owners.offers()) == 0
+
+
+@pytest.mark.parametrize("removal", ["none", "undecided"])
+def test_an_undecided_removal_lets_no_identity_retire_under_a_false_name(owners, removal):
+    owners.joins(dora := fresh(owners))
+    owners.announce(dora, by_operators=True, name="erin")
+    if removal == "undecided":
+        owners.miss_decisions()
+        owners.lists()
+    owners.deliver()
+    assert owners.offers() == []
+    owners.passes(PERIOD)
+    assert len(owners.offers()) == 0
