@@ -26,7 +26,7 @@ demo: $(STAMP)
 test: SAMPLE := --sample
 test test-all: $(STAMP)
 	scripts/system_packages.sh
-	$(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder $(SAMPLE)
+	$$(command -v eatmydata) $(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder $(SAMPLE)
 
 # The real Kubernetes, Helm, Prometheus and object stores, in a network namespace with no way out.
 .PHONY: test-interop

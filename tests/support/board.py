@@ -26,6 +26,7 @@ from keyquorum_custodian.node import open_node
 from keyquorum_custodian.trust.delivery import Delivery
 from keyquorum_runtime.joining.board import by_digest
 from keyquorum_runtime.joining.memory import JoiningStore
+from tests.support.vendor import known_rsa_keys
 
 PASSPHRASE = "correct horse"
 _CLOSED = socket.socket()
@@ -99,7 +100,8 @@ class Scene:
             return self.client(folder or name, *arguments, "--role", role, "--name", name)
         arguments += ["--dir", self.root / (folder or name), "--no-start"]
         if role == "worker":
-            return command(keyquorum_gpu_worker.cli.app, *arguments, "--name", name, "--evidence", "development")
+            with known_rsa_keys():
+                return command(keyquorum_gpu_worker.cli.app, *arguments, "--name", name, "--evidence", "development")
         arguments += ["--id", name, "--jurisdiction", name[:2].upper(), "--address", f"127.0.0.1:7{ord(name[0])}"]
         return command(keyquorum_custodian.cli.app, *arguments, "--accept", "automatic")
 

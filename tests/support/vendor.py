@@ -7,7 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cache
+from itertools import cycle
 from typing import Any
+from unittest.mock import patch
+
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from keyquorum_core.attestation.binding import report_data
 from keyquorum_core.attestation.development import DEVELOPMENT_TCB, DevelopmentChip, DevelopmentVendor
@@ -28,6 +32,7 @@ __all__ = [
     "evidence_document",
     "inventory",
     "inventory_json",
+    "known_rsa_keys",
     "read_inventory",
     "read_reference",
     "reference_json",
@@ -49,6 +54,17 @@ def development_vendor(product: Product = Product.MILAN) -> DevelopmentVendor:
 def development_chip(product: Product = Product.MILAN) -> DevelopmentChip:
     """One chip for each product, with :data:`DEVELOPMENT_TCB`."""
     return _chip(product)
+
+
+def known_rsa_keys():
+    """While this patch lasts, new vendors get the two keys of :func:`development_vendor`, in swapped roles."""
+    keys = cycle(("ask_key", "ark_key"))
+    vendor, generate = development_vendor(), rsa.generate_private_key
+
+    def known(public_exponent, key_size):
+        return getattr(vendor, next(keys)) if key_size == 4096 else generate(public_exponent, key_size)
+
+    return patch.object(rsa, "generate_private_key", known)
 
 
 @cache

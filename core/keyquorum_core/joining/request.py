@@ -50,6 +50,10 @@ class JoinRequest:
 
     def encode(self) -> bytes:
         """RFC 8785 JSON."""
+        return self._encoded
+
+    @cached_property
+    def _encoded(self) -> bytes:
         parts = {name: base64.b64encode(data).decode() for name, data in self.parts.items()}
         names = {"cluster": self.cluster, "role": self.role, "name": self.name, "ticket": self.ticket}
         return jcs.dumps({**names, "parts": parts, "type": _TYPE})

@@ -42,6 +42,7 @@ from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.tls.certificates import new_request
 from tests.support.board import PASSPHRASE, Scene
 from tests.support.fakes.fake_issuer import Issuer
+from tests.support.vendor import known_rsa_keys
 
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
 MEMBERS = {"per": "operator", "alice": "owner", "gpu-1": "worker"} | dict.fromkeys(
@@ -53,7 +54,8 @@ MEMBERS = {"per": "operator", "alice": "owner", "gpu-1": "worker"} | dict.fromke
 def made(tmp_path_factory):
     """Folders after the telephone calls (``called``), and after the first signatures (``founded``)."""
     root = tmp_path_factory.mktemp("board")
-    vendor = DevelopmentVendor.create(now=int(time.time()))
+    with known_rsa_keys():
+        vendor = DevelopmentVendor.create(now=int(time.time()))
     with pytest.MonkeyPatch.context() as patch:
         for function in (initialise, save_keys):
             patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 20})
