@@ -312,8 +312,13 @@ class Changes:
         statements = await asyncio.to_thread(Statements, pinned, question, dict(answer.statements), {})
         if self._profile.roster.digest != pinned.digest:  # another call was faster
             return True
+        if not chain:
+            return False
+        # A custodian that came after the fork can take the lost roster for decided, and be a quorum with liars.
+        before = {each.identity for each in starts[peek_roster(chain[0]).previous].custodians}
+        remaining = {each.id for each in pinned.custodians if each.identity in before}
         # An honest custodian can use a roster that will be lost, and a liar could side with it.
-        if not chain or not statements.has_decided_roster(present):
+        if not statements.has_decided_roster(present, remaining):
             return False
         self._profile.advance(chain, decided=True)
         return True

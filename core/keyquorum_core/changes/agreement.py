@@ -6,7 +6,7 @@ Every quorum has an honest member. So what a quorum states is true, and at most 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Container, Hashable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TypeVar
@@ -16,10 +16,11 @@ from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["HELD_BACK", "Confirmation", "Outcome", "Stated", "Statements"]
+__all__ = ["HELD_BACK", "UNDECIDED", "Confirmation", "Outcome", "Stated", "Statements"]
 
 T = TypeVar("T", bound=Hashable)
 HELD_BACK = "the change waits for its admin"
+UNDECIDED = "it waits until the change is decided"
 
 
 class Outcome(StrEnum):
@@ -98,12 +99,12 @@ class Statements:
                 return digest
         return ""
 
-    def has_decided_roster(self, digest: str) -> bool:
-        """Whether a quorum states this roster as the decided one, whichever roster its members use."""
+    def has_decided_roster(self, digest: str, among: Container[str]) -> bool:
+        """Whether a quorum ``among`` these custodians states this roster as decided, whichever roster they use."""
         stating = [
             name
             for name, each in self.under_any_roster.items()
-            if any((topic.tag, topic.decided) == (ROSTER.tag, digest) for topic in each.topics)
+            if name in among and any((topic.tag, topic.decided) == (ROSTER.tag, digest) for topic in each.topics)
         ]
         return self._quorum.is_qualified(stating)
 
@@ -288,7 +289,7 @@ def _why_not(statement: Statement, digest: str, *, restricts: bool) -> str:
     if digest not in statement.applied:
         return "it does not have the change"
     if not restricts and digest not in statement.decided:
-        return "it waits until the change is decided"
+        return UNDECIDED
     if digest in statement.held_back:
         return HELD_BACK
     return ""

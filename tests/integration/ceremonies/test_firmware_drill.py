@@ -2,7 +2,6 @@
 nothing.
 """
 
-from keyquorum_core.attestation.development import DevelopmentVendor
 from keyquorum_core.attestation.sev_snp import appraisal
 from keyquorum_core.drill_report import DrillOutcome
 from keyquorum_core.errors import Reason
@@ -14,10 +13,7 @@ from tests.support.scenes.drilling import REAL, open_drills
 
 
 async def test_the_firmware_drill(tmp_path, monkeypatch):
-    create, vendor = DevelopmentVendor.create, DevelopmentVendor.create(now=0)
-    keys = {"ark_key": vendor.ark_key, "ask_key": vendor.ask_key}
     async with open_drills(tmp_path) as scene:
-        monkeypatch.setattr(DevelopmentVendor, "create", lambda **given: create(**keys | given))
         report = await scene.drill("firmware")
         assert report.outcome is DrillOutcome.PASSED, report
         said = " ".join(each.actual for each in report.parts[0].checks)

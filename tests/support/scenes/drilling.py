@@ -19,6 +19,7 @@ from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.trust.owners import add_owner
 from tests.support.custodian import Committee, build_committee
 from tests.support.scenes.ceremony_scene import CeremonyScene
+from tests.support.vendor import known_rsa_keys
 
 __all__ = ["CANARY", "FIVE", "REAL", "DrillScene", "drill_documents", "open_drills"]
 
@@ -78,6 +79,7 @@ async def open_drills(folder: Path) -> AsyncIterator[DrillScene]:
     await scene.start()
     try:
         await scene.equip()
-        yield scene
+        with known_rsa_keys():
+            yield scene
     finally:
         await scene.stop()

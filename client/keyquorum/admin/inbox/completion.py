@@ -26,7 +26,7 @@ from keyquorum.cluster.progress import APPROVAL, Progress
 from keyquorum.cluster.report import Needs
 from keyquorum.data.uses import some_of
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.changes.agreement import HELD_BACK
+from keyquorum_core.changes.agreement import HELD_BACK, UNDECIDED, Confirmation
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import ROSTER, Document
 from keyquorum_core.operators.bulletin import Bulletin
@@ -36,6 +36,7 @@ __all__ = ["Completion", "KeyStep", "key_steps", "planned_steps"]
 
 _FOLLOW_SECONDS: Final = 120
 _SETTLE_SECONDS: Final = 60
+_TEMPORARY: Final = Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.LEDGER_UNWITNESSED
 _APPROVE: Final = "keyquorum-custodian approve"
 
 
@@ -208,6 +209,8 @@ class Completion:
             waits = [f"the custodians' decision on {', '.join(each.title for each in undecided)}"]
         elif doubted:
             waits = [f"the custodians' statement that the ledger has no {', '.join(doubted)}"]
+        elif deciding := _deciding(outcomes.get(newest.digest)):
+            waits = [f"the decision on the roster at {', '.join(deciding)}"]
         else:
             return ""
         reviewing = {name for each in outcomes.values() for name, why in each.missing.items() if why == HELD_BACK}
@@ -223,7 +226,7 @@ class Completion:
         try:
             text = _of_ceremony(running) if running else self._order(step, view)
         except KeyquorumError as error:
-            if error.reason in (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.LEDGER_UNWITNESSED):
+            if error.reason in _TEMPORARY:
                 return f"key {step.key_id}: {error.message}"
             error.message = f"key {step.key_id}: {error.message}"
             self._failed[step.key_id] = error
@@ -273,6 +276,9 @@ class Completion:
         records = await Ceremonies(connection, profile, []).records(step.key_id, 1)
         last = next((each for each in records if ceremony_id in ("", each.ceremony_id)), None)
         if last is not None and last.step == "cancelled":
+            # The caller waits after such a reason, but a cancelled ceremony never goes on.
+            if last.error is not None and last.error.reason in _TEMPORARY:
+                raise RefusedError(Reason.CEREMONY, last.error.message, next_step=last.error.next_step)
             raise last.error or RefusedError(Reason.CEREMONY, "its ceremony was cancelled")
         if last is None and time.monotonic() > seen + _SETTLE_SECONDS:
             raise RefusedError(
@@ -290,6 +296,11 @@ def _is_delayed(change: Document, view: OperatorView) -> bool:
     if not view.awaits_ledger(change) or view.is_stale(change):
         return False
     return any(each.digest == change.digest for each in view.register.in_force(int(time.time())))
+
+
+def _deciding(roster: Confirmation | None) -> list[str]:
+    """The custodians that have not decided this roster yet. They would give no seeds to a replacement."""
+    return sorted(name for name, why in roster.missing.items() if why == UNDECIDED) if roster else []
 
 
 def _late(status: ClusterStatus, roster: Roster) -> list[str]:

@@ -49,8 +49,8 @@ class Seen:
     """
 
     epoch: int = 0
-    roster: int = 0
-    """The version of the roster whose custodians have stated it."""
+    roster: str = ""
+    """The digest of the roster whose custodians have stated it."""
 
 
 class _Failures:
@@ -84,8 +84,8 @@ class Source:
         self._stock_size = stock
         self._seen = seen
         self._present: tuple[KeyRecord, Stock] | None = None
-        self._kept_under = 0
-        """The version of the roster whose custodians have stated that they keep the present epoch."""
+        self._kept_under = ""
+        """The digest of the roster whose custodians have stated that they keep the present epoch."""
         self._changing = asyncio.Lock()
         self._filling = False
         self._needs_approvals = False  # then a call must not wait for people a second time, only for the stock
@@ -113,12 +113,12 @@ class Source:
             if unless_known and self._present is not None:
                 return self._present
             while True:
-                roster = self._session.profile.roster.version
+                roster = self._session.profile.roster.digest
                 record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
-                if roster == self._session.profile.roster.version:
+                if roster == self._session.profile.roster.digest:
                     break
             # A custodian that stays away can delay the next steps. That must not keep a retired epoch's key in use.
-            if roster > self._seen.roster:  # earlier custodians could have invented a high number
+            if roster != self._seen.roster:  # earlier custodians could have invented a high number
                 self._seen.roster, self._seen.epoch = roster, 0
             self._seen.epoch = max(record.epoch, self._seen.epoch)
             await self._session.check_usable(record)
@@ -146,7 +146,7 @@ class Source:
                 await self._session.check_usable(record)
                 keys = await self._under(record, stock, min(count, most_slots(record.quorum)))
                 # Earlier custodians could have stated a registration that the ledger lacks.
-                if self._kept_under != (roster := self._session.profile.roster.version):
+                if self._kept_under != (roster := self._session.profile.roster.digest):
                     await self.epochs.keep(record.epoch)
                     self._kept_under = roster
             except KeyquorumError as error:
