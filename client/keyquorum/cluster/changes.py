@@ -10,7 +10,7 @@ import contextlib
 import hashlib
 import logging
 import secrets
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -19,7 +19,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated, Statements
 from keyquorum_core.changes.statement import Question
-from keyquorum_core.changes.topics import ROSTER, Topic
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.log_keys import log_name
@@ -263,7 +263,8 @@ class Changes:
     async def _reading(self, question: Question, claimed: Claimed[pb.StateResponse]) -> Reading:
         if version := self._profile.gap_after():  # keys that were made under the skipped rosters need them
             with contextlib.suppress(KeyquorumError):
-                self._profile.fill_gap(list((await self._rosters_after(version)).values()))
+                sent = await self._connection.unary(self._stub.State, pb.StateRequest(rosters_after=version))
+                self._profile.fill_gap(list(to_verify(sent).contents.values()))
         answer = to_verify(claimed)
         envelopes, problems = dict(answer.statements), dict(answer.problems)
         statements = await asyncio.to_thread(Statements, self._profile.roster, question, envelopes, problems)
@@ -286,47 +287,24 @@ class Changes:
 
     async def _follow(self, present: str) -> None:
         """Pin the roster that a quorum of the pinned one states. The operators' signatures must lead to it."""
-        profile = self._profile
-        offered = await self._rosters_after(profile.roster.version)
-        if present in profile.earlier or present == profile.roster.digest:  # another call was faster
+        request = pb.StateRequest(rosters_after=self._profile.roster.version)
+        offered, chain = to_verify(await self._connection.unary(self._stub.State, request)).contents, list[bytes]()
+        if present in self._profile.earlier:  # another call has gone further meanwhile
             return
-        if chain := _chain(offered, present, {profile.roster.digest}):
-            profile.advance(chain)
-        elif not await self._leave_fork(present):
-            raise RefusedError(
-                Reason.ROSTER,
-                "the custodians use a newer roster, and the coordinator does not send it",
-                expected=present,
-                next_step="Get the newer rosters from an operator, and run `keyquorum roster follow`.",
-            )
-
-    async def _leave_fork(self, present: str) -> bool:
-        """Pin a rival of the pinned roster, if the pinned custodians state it as decided. Returns whether to go on."""
-        pinned, starts = self._profile.roster, self._profile.fork_points()
-        if not starts:
-            return False
-        chain = _chain(await self._rosters_after(min(each.version for each in starts.values())), present, starts)
-        question = self._question([ROSTER], ())
-        request = pb.StateRequest(question=question_message(question))
-        answer = to_verify(await self._connection.unary(self._stub.State, request))
-        statements = await asyncio.to_thread(Statements, pinned, question, dict(answer.statements), {})
-        if self._profile.roster.digest != pinned.digest:  # another call was faster
-            return True
-        if not chain:
-            return False
-        # A custodian that came after the fork can take the lost roster for decided, and be a quorum with liars.
-        before = {each.identity for each in starts[peek_roster(chain[0]).previous].custodians}
-        remaining = {each.id for each in pinned.custodians if each.identity in before}
-        # An honest custodian can use a roster that will be lost, and a liar could side with it.
-        if not statements.has_decided_roster(present, remaining):
-            return False
-        self._profile.advance(chain, decided=True)
-        return True
-
-    async def _rosters_after(self, version: int) -> Mapping[str, bytes]:
-        """Envelopes by digest, NOT VERIFIED."""
-        request = pb.StateRequest(rosters_after=version)
-        return to_verify(await self._connection.unary(self._stub.State, request)).contents
+        while present != self._profile.roster.digest:
+            envelope = offered.get(present, b"")
+            # The coordinator could send another successor, which former operators have signed.
+            if not envelope or (roster := peek_roster(envelope)).digest != present:
+                raise RefusedError(
+                    Reason.ROSTER,
+                    "the custodians use a newer roster, and the coordinator does not send it",
+                    expected=present,
+                    next_step="Get the newer rosters from an operator, and run `keyquorum roster follow`.",
+                )
+            chain.append(envelope)
+            present = roster.previous
+        if chain:
+            self._profile.advance(chain[::-1])
 
     def _history(self) -> str:
         """The last decided history that this profile saw. Custodians that lack it do not count."""
@@ -335,19 +313,6 @@ class Changes:
         except (OSError, ValueError):
             return ""
         return found if SHA256_HEX.fullmatch(found) else ""
-
-
-def _chain(offered: Mapping[str, bytes], last: str, starts: Container[str]) -> list[bytes]:
-    """The rosters that lead from one of the digests ``starts`` to the digest ``last``. Empty if one is missing."""
-    chain = list[bytes]()
-    while last not in starts:
-        envelope = offered.get(last, b"")
-        # The coordinator could send another successor, which former operators have signed.
-        if not envelope or (roster := peek_roster(envelope)).digest != last:
-            return []
-        chain.append(envelope)
-        last = roster.previous
-    return chain[::-1]
 
 
 def _require_present(statements: Statements, kind: str, content: bytes) -> None:

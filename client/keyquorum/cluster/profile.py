@@ -142,27 +142,16 @@ class Profile:
         """Remember that the epochs up to this one have ended. ``stated_under`` is the digest of the quorum's roster."""
         self._ended.note(stated_under, key_id, epoch)
 
-    def fork_points(self) -> dict[str, Roster]:
-        """The predecessors at which a rival of the pinned roster may begin, by digest."""
-        found, digest = dict[str, Roster](), self.roster.previous
-        # Operators who were replaced since must not get their say back.
-        while (each := self.earlier.get(digest)) and each.cluster_id and _pins(each) == _pins(self.roster):
-            found[digest], digest = each, each.previous
-        return found
-
-    def advance(self, envelopes: Sequence[bytes], *, decided: bool = False) -> None:
+    def advance(self, envelopes: Sequence[bytes]) -> None:
         """Pin the last of a chain of rosters, here and in the file if it can be written.
 
-        A chain that is ``decided`` may begin at one of the :meth:`fork_points`. Raises the errors of
-        :func:`open_successor`."""
-        start = _start(self, envelopes) if decided else self.roster
-        newest, envelope, _ = pins_of(envelopes, start)
-        earlier = {each.digest: each for each in (start, *map(peek_roster, envelopes[:-1]))}
+        Raises the errors of :func:`open_successor`."""
+        newest, envelope, _ = pins_of(envelopes, self.roster)
+        earlier = {each.digest: each for each in (self.roster, *map(peek_roster, envelopes[:-1]))}
         self._pin(newest, envelope, earlier)
         if self.path is not None:
             with suppress(KeyquorumError):  # it is read-only, or another process was faster
-                saved = load_profile(self.path, expired=True)
-                _save(self.path, saved, _start(saved, envelopes) if decided else saved.roster, envelopes)
+                follow_profile(self.path, envelopes)
 
     def follow_file(self) -> None:
         """Pin the file's roster, if another process has moved it to a later version."""
@@ -303,18 +292,6 @@ def load_profile(
     )
 
 
-def _pins(roster: Roster) -> bytes:
-    return operators_file(roster.operator_identities(), roster.operator_threshold)
-
-
-def _start(profile: Profile, decided: Sequence[bytes]) -> Roster:
-    """The roster that a decided chain must follow."""
-    # Custodians that are behind could take the profile back to replaced keys.
-    if peek_roster(decided[-1]).version < profile.roster.version:
-        return profile.roster
-    return profile.fork_points().get(peek_roster(decided[0]).previous, profile.roster)
-
-
 def _without_forged(newest: Roster, earlier: dict[str, Roster]) -> dict[str, Roster]:
     """All of ``earlier``, or only the predecessors of ``newest`` if these contradict one of the others."""
     linked, digest = dict[str, Roster](), newest.previous
@@ -346,7 +323,8 @@ def pins_of(envelopes: Sequence[bytes], current: Roster) -> tuple[Roster, bytes,
 
     before = follow(current, envelopes[:-1])
     newest = follow(before, envelopes[-1:])
-    return newest, own_signatures(envelopes[-1], before), _pins(newest)
+    operators = operators_file(newest.operator_identities(), newest.operator_threshold)
+    return newest, own_signatures(envelopes[-1], before), operators
 
 
 def follow_profile(path: Path, envelopes: Sequence[bytes], *, now: int | None = None) -> Roster:
@@ -357,13 +335,10 @@ def follow_profile(path: Path, envelopes: Sequence[bytes], *, now: int | None = 
     a consistent profile. Raises the errors of :func:`open_successor`, and ``STORAGE``.
     """
     profile = load_profile(path, now=now, expired=True)
-    return _save(path, profile, profile.roster, envelopes)
-
-
-def _save(path: Path, profile: Profile, start: Roster, envelopes: Sequence[bytes]) -> Roster:
-    newest, envelope, operators = pins_of(envelopes, start)
+    newest, envelope, operators = pins_of(envelopes, profile.roster)
     text = read_bytes(path, "profile").decode("utf-8")
-    same = operators == _pins(profile.roster)
+    old = profile.roster
+    same = (newest.operators, newest.operator_threshold) == (old.operators, old.operator_threshold)
     if same:
         pins = path.parent / parse_toml(text.encode(), f"profile {path}").text("operators", max_length=4096)
         # The user may have pinned a higher threshold. The coordinator could leave out signatures, to break the profile.
@@ -374,13 +349,11 @@ def _save(path: Path, profile: Profile, start: Roster, envelopes: Sequence[bytes
     for earlier in envelopes[:-1]:
         version = peek_roster(earlier).version
         replace_file(folder / f"{version}.json", earlier)
-    # The files of a lost roster of this version are in use until the profile is replaced.
-    ending = f"{newest.version}.json" if start is profile.roster else f"{newest.version}-{newest.digest[:16]}.json"
     if not same:
-        name = f"operators-{ending}"
+        name = f"operators-{newest.version}.json"
         replace_file(path.parent / name, operators)
         text = _replaced(text, "operators", name)
-    name = f"roster-{ending}"
+    name = f"roster-{newest.version}.json"
     replace_file(path.parent / name, envelope)
     text = _replaced(_replaced(text, "roster", name), "roster_sha256", newest.digest)
     replace_file(path, text.encode())

@@ -6,7 +6,7 @@ Every quorum has an honest member. So what a quorum states is true, and at most 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Container, Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TypeVar
@@ -98,15 +98,6 @@ class Statements:
             if self._quorum.is_qualified(names):
                 return digest
         return ""
-
-    def has_decided_roster(self, digest: str, among: Container[str]) -> bool:
-        """Whether a quorum ``among`` these custodians states this roster as decided, whichever roster they use."""
-        stating = [
-            name
-            for name, each in self.under_any_roster.items()
-            if name in among and any((topic.tag, topic.decided) == (ROSTER.tag, digest) for topic in each.topics)
-        ]
-        return self._quorum.is_qualified(stating)
 
     def agreed(self, what: str, value: Callable[[Statement], T]) -> T:
         """The one value that the current statements of a quorum have. Raises ``NO_QUORUM``."""

@@ -1,60 +1,138 @@
-"""A profile that pins the lost one of two rosters returns to the decided one, and to no other."""
+"""Replaced keys and removed custodians take no profile to a rival of its roster."""
 
-import asyncio
+from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.profile import load_profile
-from keyquorum_core.changes.topics import ROSTER
+from keyquorum.cluster.profile import Profile, load_profile
+from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.statement import Statement
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Operator, peek_roster, sign_roster
-from tests.adversarial.ledger import test_client_follows_custodians
-from tests.adversarial.ledger.test_client_follows_custodians import Coordinator
-from tests.support.scenes.transitions import next_roster, vouch, withhold_decisions
+from tests.adversarial.ledger.test_client_follows_custodians import Coordinator, changed
+from tests.adversarial.ledger.test_roster_decisions import withdrawal
+from tests.adversarial.rosters.test_rivals_and_late_decisions import Echoing
+from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, five, others, restart_with
+from tests.adversarial.running.test_rosters_after_continuations import settle
+from tests.support.custodian import new_roster
+from tests.support.scenes.transitions import add_witness, continue_log, knowing_decided, next_roster, successor, vouch
 
-changed = test_client_follows_custodians.changed
+__all__ = ["changed", "five"]
 
 
-def mislead(changed, steps, *cosigners, **changes):
-    """Pins the last of ``steps`` rosters that no custodian has seen."""
+class Forging(Coordinator):
+    """States the last roster as decided with stolen ``keys``. It sends the rosters only at the second request."""
+
+    def __init__(self, committee, rosters, keys, meanwhile=None):
+        super().__init__(committee, rosters, ["ch-1"])
+        self.keys, self.meanwhile, self.was_asked = keys, meanwhile, False
+
+    async def unary(self, method, request):
+        answer, false = await super().unary(method, request), list(self.rosters)[-1]
+        if request.rosters_after:
+            if not self.was_asked:
+                if self.meanwhile:
+                    await self.meanwhile()
+                answer.contents.clear()
+            self.was_asked = True
+            return answer
+        true = Statement.peek(answer.statements.pop("ch-1"))
+        lie = replace(true, roster=false, topics=tuple(replace(each, decided=false) for each in true.topics))
+        answer.statements.update({name: lie.sign(key) for name, key in self.keys.items()})
+        return answer
+
+
+def steal_and_replace(committee, name):
+    stolen = committee.nodes[name].keystore.identity()
+    committee.close()
+    committee.directory(name).rename(committee.folder / f"stolen-{name}")
+    next_roster(committee, replace=name)
+    settle(committee)
+    assert knowing_decided(committee, committee.roster_envelope) == set(committee.ids)
+    return stolen
+
+
+def pinning(committee, *earlier):
+    pins = committee.roster, committee.roster_envelope, committee.roster.quorum_of()
+    known = {each.digest: each for each in earlier}
+    return Profile("demo", "", "main", *pins, owner=None, operator=None, state_dir=committee.folder, earlier=known)
+
+
+async def test_a_delayed_call_takes_no_file_from_the_decided_roster(changed):
     committee, profile, rosters = changed
-    like = peek_roster(rosters[0])
-    for _ in range(steps):
-        place = {"version": profile.roster.version + 1, "previous": profile.roster.digest}
-        lost = replace(like, expires_at=like.expires_at - 1, **place, **changes)
-        profile.advance([sign_roster(lost, [committee.operator.identity, *cosigners])])
-    return profile.roster
+    profile.advance(rosters)
+    lost = successor(committee)
+    keys = {"is-1": steal_and_replace(committee, "is-1"), "ch-1": committee.nodes["ch-1"].keystore.identity()}
+
+    async def another_command():
+        await Changes(Coordinator(committee, [committee.roster_envelope]), load_profile(profile.path)).ask()
+        assert load_profile(profile.path).roster == committee.roster
+
+    with suppress(KeyquorumError):
+        await Changes(Forging(committee, [*rosters, lost], keys, another_command), profile).ask()
+    assert load_profile(profile.path).roster.digest == committee.roster.digest
 
 
-@pytest.mark.parametrize("steps", [1, 2])
-async def test_a_client_and_its_file_return_to_the_decided_roster(changed, steps):
-    committee, profile, rosters = changed
-    earlier = {profile.roster.digest, peek_roster(rosters[0]).digest}
-    mislead(changed, steps)
-    other = load_profile(profile.path)
-    calls = (Changes(Coordinator(committee, rosters), each).ask([ROSTER]) for each in (profile, profile, other))
-    for reading in await asyncio.gather(*calls):
-        assert reading.statements.decided(ROSTER).digest == committee.roster.digest
-    for each in (profile, other, load_profile(profile.path)):
-        assert (each.roster, set(each.earlier)) == (committee.roster, earlier)
-
-
-@pytest.mark.parametrize("rival", ["undecided", "of a lower version", "of replaced operators"])
-async def test_a_client_takes_no_other_rival(changed, rival):
-    committee, profile, rosters = changed
-    if rival == "of replaced operators":
-        new = Identity.generate()
-        pinned = mislead(changed, 1, new, operators=(Operator("per", new.public),))
-    else:
-        pinned = mislead(changed, 3)
-    if rival == "undecided":
-        next_roster(committee)
-        withhold_decisions(committee)
-        vouch(committee)
-        rosters.append(committee.roster_envelope)
+@pytest.mark.parametrize("after_lost", [False, True])
+async def test_keys_that_the_pinned_roster_has_replaced_appoint_no_operators(five, after_lost):
+    first, thief, chain = five.roster, Identity.generate(), [successor(five)] * after_lost
+    replaced = steal_and_replace(five, "jp-1")
+    profile = pinning(five, first)
+    keys = {"ch-2": steal_and_replace(five, "ch-2")}
+    keys |= {name: five.nodes[name].keystore.identity() for name in CORRUPT}
+    before = peek_roster(chain[0]) if chain else first
+    place = {"version": before.version + 1, "previous": before.digest, "first_roster": first.cluster_id}
+    false = replace(before, **place, operators=(Operator("thief", thief.public),), expires_at=first.expires_at + 10**7)
+    chain.append(sign_roster(false, [thief, replaced, *keys.values()]))
+    coordinator = Forging(five, chain, keys)
+    coordinator.clock = lambda: first.expires_at + 1
     with pytest.raises(KeyquorumError):
-        await Changes(Coordinator(committee, rosters), profile).ask([ROSTER])
-    assert profile.roster == load_profile(profile.path).roster == pinned
+        await Changes(coordinator, profile).ask()
+    assert profile.roster.operators == first.operators
+
+
+async def test_a_custodian_that_has_left_and_returned_takes_no_caller_to_its_old_log(five):
+    first, envelope, old = five.roster, five.roster_envelope, five.ledger
+    changes, witnesses, lost = sorted(old.contents), (add_witness(five),), []
+    five.close()
+    for _ in range(2):
+        new_roster(five, witnesses=witnesses)
+        lost.append(five.roster_envelope)
+        old.enter(lost[-1])
+    (five.directory(DECEIVED) / "rosters").mkdir(exist_ok=True)
+    (five.directory(DECEIVED) / f"rosters/{first.version + 1}.json").write_bytes(lost[0])
+    staying = others(five)
+    restart_with(five, staying, envelope)
+    vouch(five, ["ch-2", "jp-1"])
+    vouch(five, [DECEIVED], [*staying, "w1"])
+    five.roster = first
+
+    def install(_, *, entered=True, **members):
+        five.roster_envelope = successor(five, **members)
+        five.ledger.enter(five.roster_envelope)
+        restart_with(five, staying, five.roster_envelope)
+        five.roster = peek_roster(five.roster_envelope)
+        settle(five, staying)
+
+    with patch("tests.support.scenes.transitions.next_roster", install):
+        continue_log(five, old.checkpoint().checkpoint, changes, custodians=tuple(map(first.custodian, staying)))
+    assert knowing_decided(five, five.roster_envelope) == set(staying)
+    second = five.roster
+    install(five, custodians=first.custodians)
+    if DECEIVED not in five.nodes:
+        five.open(DECEIVED, shown=False)
+    profile = pinning(five, first, second)
+    await Changes(Coordinator(five, []), profile).ask()
+    old.enter(change := withdrawal(five))
+    vouch(five, [DECEIVED], [*CORRUPT, "w1"], old)
+    assert knowing_decided(five, change) == {DECEIVED}
+    digest, outcome = name_of(change).digest, Outcome.UNKNOWN
+    with suppress(KeyquorumError):
+        reading = await Changes(Echoing(five, lost, [DECEIVED]), profile).ask(changes=[digest])
+        outcome = reading.statements.confirmation(digest).outcome
+    assert (outcome, profile.roster.digest) == (Outcome.UNKNOWN, five.roster.digest)

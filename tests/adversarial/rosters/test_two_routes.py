@@ -69,7 +69,11 @@ def test_the_board_cannot_bring_a_lost_roster_back(left):
     s.board.lie = lambda items: [*items, sign_roster(lost, [olga])]
     catch_up(profile)
     assert left.pinned() == lost.digest
-    load_profile(profile).advance([sign_roster(true, [olga])], decided=True)
+    profile.with_name(f"roster-{true.version}.json").write_bytes(sign_roster(true, [olga]))
+    profile.write_text(profile.read_text().replace(lost.digest, true.digest))
     s.board.lie = lambda items: [*items, *(sign_roster(each, [olga]) for each in (lost, following(lost)))]
     catch_up(profile)
     assert left.pinned() == true.digest
+    s.board.lie = lambda items: [*items, *(sign_roster(each, [olga]) for each in (true, following(true)))]
+    catch_up(profile)
+    assert left.pinned() == following(true).digest
