@@ -122,6 +122,8 @@ class DataStoreService(rpc.DataStoreServicer):
                 left -= len(pieces[-1])
                 if left < 0 or len(pieces) > _MAX_PIECES:
                     raise MalformedError(Reason.TOO_LARGE, f"block {block.index} has too many bytes or pieces")
+            # The caller could keep its stream open until the data set is complete or removed, or its owner is revoked.
+            await self._writable(block, blocks, context)
             await blocks.write(block.index, block.digest, pieces)
         return pb.WriteBlockResponse()
 
@@ -158,7 +160,7 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def _writable(self, block: pb.BlockName, blocks: Blocks, context: Context) -> bool:
         """Check that the caller may write this block. Returns whether its data set is complete."""
-        stored = await self.Get(pb.DataSetName(name=block.data_set), context)
+        stored = await self.Get(pb.DataSetName(name=blocks.layout.data_set), context)
         header = await asyncio.to_thread(DataSetHeader.open, stored.header)
         about = header.description
         await self._withdrawals.check_owner(about.owner_identity)

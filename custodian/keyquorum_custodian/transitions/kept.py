@@ -29,6 +29,7 @@ from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, peek_bulletin
+from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, check_follows
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
@@ -129,7 +130,8 @@ class Kept:
             # If a change is lost, another one can be valid but set fewer marks, like the last word for a transfer.
             if lookups:
                 lookups.append((_ABSENT_MARKS, self._changes.log))
-            for tag, change in (*self._overtaken(earlier), *self._lost_revocations(earlier)):
+            further = *self._overtaken(earlier), *self._lost_revocations(earlier), *self._lost_policy(earlier)
+            for tag, change in further:
                 self._keystore.change(_KEEP, tag, change.digest, change.means, sha256(change.content).hexdigest(), now)
             for query, where in lookups:
                 for row in self._keystore.select(query, earlier.log, where, ROSTER.tag, CATALOGUE.tag):
@@ -144,6 +146,15 @@ class Kept:
         lists = earlier.all_of(Topic(REVOCATIONS.name))
         lost = [each for each in reversed(lists) if self._changes.index_of(each.digest) is None]
         return [(_REVOKED, each) for each in lists_revoking_more(lost)]
+
+    def _lost_policy(self, earlier: Changes) -> list[tuple[str, InForce]]:
+        """This custodian's last policy, if it is lost. The topic's last change could be a bundle for others."""
+        topic = Topic(POLICY_KIND)
+        for each in reversed(earlier.all_of(topic, earlier.decided_size)):
+            named = peek_bulletin(each.content).body.get("custodians")
+            if isinstance(named, list) and self._keystore.custodian_id in named:
+                return [(topic.tag, each)] if self._changes.index_of(each.digest) is None else []
+        return []
 
     def _overtaken(self, earlier: Changes) -> Iterator[tuple[str, InForce]]:
         """Each epoch's last notice, if it is not the last one in the new log. Older consents could be valid again."""

@@ -7,6 +7,7 @@ Each RPC is listed with the roles that may call it. An RPC that is not listed is
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import secrets
 import time
@@ -177,15 +178,26 @@ class Guard(grpc.aio.ServerInterceptor):
                 yield response
 
     async def _receive_while_admitted(self, call: Callable[..., Any], requests: Any, context: Any) -> Any:
-        peer = _certified(context)
+        peer, messages = _certified(context), aiter(requests)
 
         async def admitted() -> AsyncIterator[Any]:
-            async for request in requests:
-                # A thief could open a stream early, and write after its certificate was withdrawn.
-                self._admit(peer)
+            while (request := await self._next_message(peer, messages)) is not None:
                 yield request
 
         return await call(admitted(), context)
+
+    async def _next_message(self, peer: Peer, messages: AsyncIterator[Any]) -> Any:
+        """None at the end of the stream."""
+        self._admit(peer)  # the call may have waited for its turn
+        message = asyncio.ensure_future(anext(messages, None))
+        try:
+            while not message.done():
+                await asyncio.wait([message], timeout=1)
+                # A thief could finish a write after the withdrawal, or block its successor with silent streams.
+                self._admit(peer)
+            return message.result()
+        finally:
+            message.cancel()
 
     async def _fail(self, method: str, error: Exception, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         if not isinstance(error, KeyquorumError):

@@ -8,10 +8,18 @@ from keyquorum_core.ceremony.plan import Kind
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import REVOCATIONS
 from tests.adversarial.ledger import test_documents_in_ledger, test_owners_changes
+from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
 from tests.adversarial.promises import test_epochs_in_the_ledger
 from tests.support.ceremonies import Rebuild, refused
 from tests.support.scenes.changes import enter, owners_change
-from tests.support.scenes.transitions import approve, continue_log, knowing_decided, next_roster, vouch
+from tests.support.scenes.transitions import (
+    approve,
+    continue_log,
+    knowing_decided,
+    next_roster,
+    vouch,
+    withhold_decisions,
+)
 
 cluster, scene = test_documents_in_ledger.cluster, test_owners_changes.scene
 committee = test_epochs_in_the_ledger.committee
@@ -88,3 +96,17 @@ def test_a_replacement_gets_seeds_only_when_its_roster_is_decided(committee):
         refused(Reason.APPROVAL, ceremony.propose_one, name)
         approve(committee.nodes[name], "replace")
         ceremony.propose_one(name)
+
+
+def test_a_lost_policy_for_others_does_not_hide_the_lost_one_before_it(cluster):
+    committee, before = cluster.committee, dict(cluster.committee.ledger.contents)
+    withhold_decisions(committee)
+    cluster.enter(own := cluster.policy("medical"))
+    cluster.enter(cluster.policy(custodians=("is-1",), after=own))
+    assert cluster.ask("medical") is Reason.POLICY
+    continue_with(committee, before)
+    cluster.node = committee.nodes["ch-1"]
+    assert (cluster.ask(), cluster.ask("medical")) == (None, Reason.POLICY)
+    cluster.clock.now += 60
+    cluster.enter(cluster.policy())
+    assert cluster.ask("medical") is None
