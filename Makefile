@@ -20,8 +20,8 @@ demo: $(STAMP)
 	$(BIN)/keyquorum demo
 
 # Three processes keep two cores busy, because many tests wait for the services' timers. Files run in the order of their
-# names, so that the short unit tests fill all processes at the end. `make test` runs every test, but only some cases of
-# those in tests/sampled.txt.
+# names, so that the short unit tests fill all processes at the end. `make test` leaves out the slow cases that
+# tests/sampled.txt lists. Tests kill processes, but never the machine, so eatmydata may skip the waits for the disk.
 .PHONY: test-all
 test: SAMPLE := --sample
 test test-all: $(STAMP)

@@ -122,10 +122,10 @@ class Guard(grpc.aio.ServerInterceptor):
 
     def _guarded(self, method: str, handler: grpc.RpcMethodHandler[Any, Any]) -> grpc.RpcMethodHandler[Any, Any]:
         if handler.response_streaming:
-            streaming = handler.stream_stream if handler.request_streaming else handler.unary_stream
+            streaming: Any = handler.stream_stream if handler.request_streaming else handler.unary_stream
             if not handler.request_streaming and inspect.isasyncgenfunction(streaming):
                 streaming = partial(self._send_while_admitted, streaming)
-            wrapped = self._streaming(method, cast(Callable[..., Any], streaming))
+            wrapped = self._streaming(method, streaming)
             make = (
                 grpc.stream_stream_rpc_method_handler
                 if handler.request_streaming
