@@ -7,11 +7,16 @@ import pytest
 from tests.support.processes.sampling import LIST, left_out, read_limits
 
 
-@pytest.mark.parametrize(("limit", "kept"), [(0, ""), (1, "4"), (2, "04"), (3, "024"), (5, "01234"), (9, "01234")])
+@pytest.mark.parametrize(("limit", "kept"), [(1, "4"), (2, "04"), (3, "024"), (5, "01234"), (9, "01234")])
 def test_the_sample_is_evenly_spaced(limit, kept):
     ids = [f"{file}::test[{case}]" for file in ("a/b.py", "c.py") for case in "01234"] + ["a/b.py::test_plain"]
     expected = {f"a/b.py::test[{case}]" for case in "01234" if case not in kept}
     assert left_out(ids, {"a/": 1, "a/b.py": limit}) == expected
+
+
+def test_a_limit_of_zero_leaves_out_every_case():
+    ids = ["a.py::test_slow[1]", "a.py::test_slow[2]", "a.py::test_quick"]
+    assert left_out(ids, {"a.py::test_slow": 0}) == set(ids[:2])
 
 
 def test_each_line_names_tests():
