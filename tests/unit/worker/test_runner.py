@@ -163,7 +163,7 @@ def test_a_folder_on_a_disk_is_encrypted_if_its_file_system_can(tmp_path: Path) 
             command = ("sh", "-c", "echo secret-text > secret-name; cat secret-name")
             run = run_job(command, folder, Resources(), user=None, cancelled=threading.Event())
             Path("mounted/other").write_text("public-text")
-            subprocess.run(["sync", "-f", "mounted"], check=True)
+            subprocess.run(["sync", "-f", "mounted"], check=True, env={})  # without eatmydata
             stored = Path("disk").read_bytes()
             print(folder.protection, run.log.decode().strip(), b"secret-" in stored, b"public-text" in stored)
         """
