@@ -178,26 +178,24 @@ class Guard(grpc.aio.ServerInterceptor):
                 yield response
 
     async def _receive_while_admitted(self, call: Callable[..., Any], requests: Any, context: Any) -> Any:
-        peer, messages = _certified(context), aiter(requests)
+        peer = _certified(context)
 
         async def admitted() -> AsyncIterator[Any]:
-            while (request := await self._next_message(peer, messages)) is not None:
-                yield request
-
-        return await call(admitted(), context)
-
-    async def _next_message(self, peer: Peer, messages: AsyncIterator[Any]) -> Any:
-        """None at the end of the stream."""
-        self._admit(peer)  # the call may have waited for its turn
-        message = asyncio.ensure_future(anext(messages, None))
-        try:
-            while not message.done():
-                await asyncio.wait([message], timeout=1)
-                # A thief could finish a write after the withdrawal, or block its successor with silent streams.
+            async for request in requests:
+                # A thief could open a stream early, and write or end it after its certificate was withdrawn.
                 self._admit(peer)
-            return message.result()
+                yield request
+                self._admit(peer)  # the call may have waited for its turn
+            self._admit(peer)
+
+        answer = asyncio.create_task(call(admitted(), context))
+        try:
+            while not (await asyncio.wait([answer], timeout=1))[0]:
+                self._admit(peer)  # silent streams could block the thief's successor
+            return answer.result()
         finally:
-            message.cancel()
+            answer.cancel()
+            await asyncio.gather(answer, return_exceptions=True)
 
     async def _fail(self, method: str, error: Exception, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         if not isinstance(error, KeyquorumError):
