@@ -37,7 +37,8 @@ class Popen(subprocess.Popen):
         command = [os.fspath(each) for each in args]
         environment = {name: os.fspath(value) for name, value in (os.environ if env is None else env).items()}
         assert Path(command[0]).parent == Path(sys.executable).parent, f"{command[0]} is not of this environment"
-        assert all(environment.get(name, had) == had for name, had in _AT_START.items()), "needs a new interpreter"
+        wanted = {"LD_PRELOAD": _AT_START["LD_PRELOAD"], **environment}  # `make test` preloads eatmydata
+        assert all(wanted.get(name) == value for name, value in _AT_START.items()), "needs a new interpreter"
         # The base class always starts a program. This one ends at once, and the forked process takes its place.
         super().__init__(["/bin/true"], text=text)
         os.waitpid(self.pid, 0)
