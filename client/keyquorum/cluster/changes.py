@@ -299,7 +299,8 @@ class Changes:
                     Reason.ROSTER,
                     "the custodians use a newer roster, and the coordinator does not send it",
                     expected=present,
-                    next_step="Get the newer rosters from an operator, and run `keyquorum roster follow`.",
+                    next_step="Get the newer rosters from an operator, and run `keyquorum roster follow`. If one has"
+                    f" your profile's version, {self._profile.roster.version}, that needs `--decided`.",
                 )
             chain.append(envelope)
             present = roster.previous

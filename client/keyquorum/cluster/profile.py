@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from keyquorum.cluster.workloads.workload import Workload
     from keyquorum_core.ceremony.make import EpochCertificate
 
-__all__ = ["Principal", "Profile", "follow_profile", "load_profile", "pins_of"]
+__all__ = ["Principal", "Profile", "follow_profile", "leave_lost_roster", "load_profile", "pins_of"]
 
 ACTS_FOR_VARIABLE = "KEYQUORUM_FOR"
 ROSTERS = "rosters"
@@ -335,7 +335,32 @@ def follow_profile(path: Path, envelopes: Sequence[bytes], *, now: int | None = 
     a consistent profile. Raises the errors of :func:`open_successor`, and ``STORAGE``.
     """
     profile = load_profile(path, now=now, expired=True)
-    newest, envelope, operators = pins_of(envelopes, profile.roster)
+    return _write_pins(path, profile, profile.roster, envelopes)
+
+
+def leave_lost_roster(path: Path, envelopes: Sequence[bytes], decided: str) -> Roster:
+    """As :func:`follow_profile`, for a chain that follows one of the profile's earlier rosters.
+
+    Former operators can sign such a chain. So ``decided``, the digest of its last roster, must come from a person whom
+    the user trusts, as the first pin did. Also raises :class:`RefusedError` (``DIGEST``, ``STALE``).
+    """
+    profile = load_profile(path, expired=True)
+    if peek_roster(envelopes[-1]).digest != decided:
+        # The file's own digest is not shown, because a user could copy it.
+        raise RefusedError(
+            Reason.DIGEST,
+            "the last roster does not have this SHA-256",
+            next_step="Get the roster and its SHA-256 from an operator, in a way that the coordinator does not control",
+        )
+    if decided in profile.earlier:
+        raise RefusedError(Reason.STALE, "the profile has a successor of this roster", next_step="Name the newest one.")
+    if decided == profile.roster.digest:
+        return profile.roster
+    return _write_pins(path, profile, profile.roster_of(peek_roster(envelopes[0]).previous), envelopes)
+
+
+def _write_pins(path: Path, profile: Profile, start: Roster, envelopes: Sequence[bytes]) -> Roster:
+    newest, envelope, operators = pins_of(envelopes, start)
     text = read_bytes(path, "profile").decode("utf-8")
     old = profile.roster
     same = (newest.operators, newest.operator_threshold) == (old.operators, old.operator_threshold)
@@ -349,11 +374,13 @@ def follow_profile(path: Path, envelopes: Sequence[bytes], *, now: int | None = 
     for earlier in envelopes[:-1]:
         version = peek_roster(earlier).version
         replace_file(folder / f"{version}.json", earlier)
+    # Until the profile is replaced, it needs the files of a lost roster, which can have the same version.
+    ending = f"{newest.version}.json" if start is old else f"{newest.version}-{newest.digest[:8]}.json"
     if not same:
-        name = f"operators-{newest.version}.json"
+        name = f"operators-{ending}"
         replace_file(path.parent / name, operators)
         text = _replaced(text, "operators", name)
-    name = f"roster-{newest.version}.json"
+    name = f"roster-{ending}"
     replace_file(path.parent / name, envelope)
     text = _replaced(_replaced(text, "roster", name), "roster_sha256", newest.digest)
     replace_file(path, text.encode())

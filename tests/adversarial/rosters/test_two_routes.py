@@ -2,7 +2,10 @@
 
 from dataclasses import replace
 
+import pytest
+
 from keyquorum.admin.inbox.joining import catch_up
+from keyquorum.cli import run
 from keyquorum.cli.auditors.audit_exposure import _inventories
 from keyquorum.cluster.profile import follow_profile, load_profile
 from keyquorum_core.operators.bulletin import sign_bulletin
@@ -61,17 +64,36 @@ def test_a_missing_signature_does_not_break_a_profile_that_pins_a_higher_thresho
     assert load_profile(profile).roster == second
 
 
-def test_the_board_cannot_bring_a_lost_roster_back(left):
+@pytest.mark.parametrize("has_other_operators", [False, True])
+def test_only_its_user_takes_a_profile_from_a_lost_roster_and_the_board_cannot_undo_that(
+    left, capsys, has_other_operators
+):
     s, profile = left.scene, left.scene.root / "bob/profile.toml"
     joined_before_per_leaves(left, "owner", "bob")
     olga, before = key_of(s, "olga"), s.board.register.roster
     lost, true = following(before), following(before, expires_at=before.expires_at + 1)
-    s.board.lie = lambda items: [*items, sign_roster(lost, [olga])]
+    signers = [olga, QUINN] if has_other_operators else [olga]
+    if has_other_operators:
+        lost = following(before, operators=(Operator("quinn", QUINN.public),))
+    s.board.lie = lambda items: [*items, sign_roster(lost, signers)]
     catch_up(profile)
-    assert left.pinned() == lost.digest
-    profile.with_name(f"roster-{true.version}.json").write_bytes(sign_roster(true, [olga]))
-    profile.write_text(profile.read_text().replace(lost.digest, true.digest))
-    s.board.lie = lambda items: [*items, *(sign_roster(each, [olga]) for each in (lost, following(lost)))]
+
+    def follow(roster, signer, *options):
+        (s.root / "given.json").write_bytes(sign_roster(roster, [signer]))
+        return run(["roster", "follow", str(s.root / "given.json"), "--profile", str(profile), *options])
+
+    for reason, *arguments in [
+        ("ROSTER", true, olga),
+        ("DIGEST", true, olga, "--decided", lost.digest),
+        ("STALE", before, olga, "--decided", before.digest),
+        ("SIGNATURE", true, QUINN, "--decided", true.digest),
+    ]:
+        assert follow(*arguments, "--json") != 0
+        assert f'"reason": "{reason}' in capsys.readouterr().out
+        assert left.pinned() == lost.digest
+    assert [follow(true, olga, "--decided", true.digest) for _ in range(2)] == [0, 0]
+    assert set(load_profile(profile).earlier) == {each.digest for each in s.board.register.chain}
+    s.board.lie = lambda items: [*items, *(sign_roster(each, signers) for each in (lost, following(lost)))]
     catch_up(profile)
     assert left.pinned() == true.digest
     s.board.lie = lambda items: [*items, *(sign_roster(each, [olga]) for each in (true, following(true)))]

@@ -203,6 +203,13 @@ def follow(
         Path | None,
         typer.Option(help="With --from: write operators.json for them. The file must not exist yet."),
     ] = None,
+    decided: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SHA256",
+            help="If your profile has the lost one of two rosters: the last ROSTER's SHA-256, from an operator.",
+        ),
+    ] = None,
     profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
@@ -214,7 +221,7 @@ def follow(
     """
     from keyquorum.admin.operators.rosters import follow_profile, pins_of
     from keyquorum.cluster.files.keyfiles import write_new
-    from keyquorum.cluster.profile import load_profile
+    from keyquorum.cluster.profile import leave_lost_roster, load_profile
     from keyquorum_core.operators.roster import peek_roster
     from keyquorum_core.operators.succession import approved_by, signed_by
     from keyquorum_core.operators.succession import follow as follow_chain
@@ -222,6 +229,8 @@ def follow(
 
     if current is None and (out is not None or operators_out is not None):
         raise typer.BadParameter("--out and --operators-out need --from; without it, the profile is changed")
+    if current is not None and decided is not None:
+        raise typer.BadParameter("--decided changes the profile, so it does not work with --from")
     envelopes = [read_bytes(path, "roster") for path in files]
     if current is not None:
         known = peek_roster(read_bytes(current, "roster"))
@@ -235,7 +244,11 @@ def follow(
         known, digests = loaded.roster, [each.digest for each in given]
         # The profile may have followed the custodians already.
         pinned = digests.index(known.digest) + 1 if known.cluster_id and known.digest in digests else 0
-        newest = follow_profile(path, envelopes[pinned:]) if envelopes[pinned:] else known
+        if decided is not None:
+            newest = leave_lost_roster(path, envelopes, decided.strip().lower())
+            output.note("Restart the programs that use this profile.")
+        else:
+            newest = follow_profile(path, envelopes[pinned:]) if envelopes[pinned:] else known
         known = loaded.roster_of(given[0].previous)
     before = follow_chain(known, envelopes[:-1])
     custodians = approved_by(envelopes[-1], before)
