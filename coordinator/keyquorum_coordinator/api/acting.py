@@ -34,8 +34,9 @@ class Acting:
         self._delegates = delegates
         self._heirs = heirs
 
-    async def __call__(self, peer: Peer, name: str, method: str) -> Peer:
+    async def __call__(self, peer: Peer, name: str, method: str, *, is_open: bool = False) -> Peer:
         """The caller as the services see it. ``name`` is the one that it wants to act for, or empty.
+        ``is_open`` means that the call was admitted before.
 
         Raises :class:`RefusedError` (``UNKNOWN_OWNER``), and ``NO_QUORUM``.
         """
@@ -43,7 +44,7 @@ class Acting:
             return peer
         if peer.role == WORKLOAD:
             check(PRINCIPAL, name, "name to act for")
-            return await self._delegates.acting(peer, name, method)
+            return await self._delegates.acting(peer, name, method, is_open=is_open)
         try:
             if name not in ("", peer.name) and await self._is_for_team(peer, name):
                 return await self._delegates.acting(peer, name, method)

@@ -102,8 +102,10 @@ class DataStoreService(rpc.DataStoreServicer):
     async def Locate(self, request: pb.LocateBlockRequest, context: Context) -> pb.LocateBlockResponse:
         block = request.block
         blocks = await (self._own(block.data_set, context) if request.write else self._readable(block, context))
-        if request.write and await self._writable(block, blocks, context):
-            return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
+        if request.write:
+            is_complete, _ = await self._writable(block, blocks, context)
+            if is_complete:
+                return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
         named = [(each.index, each.digest) for each in (block, *request.also)]
         url, *others = await blocks.urls(named, write=request.write)
         if not (request.sends_check or _known_to_all(url)):
@@ -123,8 +125,8 @@ class DataStoreService(rpc.DataStoreServicer):
                 if left < 0 or len(pieces) > _MAX_PIECES:
                     raise MalformedError(Reason.TOO_LARGE, f"block {block.index} has too many bytes or pieces")
             # The caller could keep its stream open until the data set is complete or removed, or its owner is revoked.
-            await self._writable(block, blocks, context)
-            await blocks.write(block.index, block.digest, pieces)
+            _, root = await self._writable(block, blocks, context)
+            await blocks.write(block.index, block.digest, pieces, root)
         return pb.WriteBlockResponse()
 
     async def Read(self, request: pb.BlockName, context: Context) -> AsyncIterator[pb.BlockPiece]:
@@ -158,16 +160,17 @@ class DataStoreService(rpc.DataStoreServicer):
         stored = await self._database.read(partial(catalogue.find, owner, name))
         return await asyncio.to_thread(DataSetHeader.open, stored.header)
 
-    async def _writable(self, block: pb.BlockName, blocks: Blocks, context: Context) -> bool:
-        """Check that the caller may write this block. Returns whether its data set is complete."""
+    async def _writable(self, block: pb.BlockName, blocks: Blocks, context: Context) -> tuple[bool, bytes]:
+        """Check that the caller may write this block. Returns whether its set is complete, and its list's digest."""
         stored = await self.Get(pb.DataSetName(name=blocks.layout.data_set), context)
         header = await asyncio.to_thread(DataSetHeader.open, stored.header)
         about = header.description
         await self._withdrawals.check_owner(about.owner_identity)
+        root = bytes.fromhex(about.body_sha256)
         if stored.complete:
             # Replacing a block with other bytes would delete the data without the owner's signature.
-            await blocks.require_listed(block.index, block.digest, bytes.fromhex(about.body_sha256))
-        return stored.complete
+            await blocks.require_listed(block.index, block.digest, root)
+        return stored.complete, root
 
     async def _own(self, name: str, context: Context) -> Blocks:
         peer = peer_of(context)

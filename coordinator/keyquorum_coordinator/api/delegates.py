@@ -98,12 +98,12 @@ class Delegates(rpc.WorkloadsServicer):
         """Whether this owner has ever listed delegations."""
         return await self._teams.of(owner) is not None
 
-    async def acting(self, peer: Peer, owner: str, method: str) -> Peer:
+    async def acting(self, peer: Peer, owner: str, method: str, *, is_open: bool = False) -> Peer:
         """The caller as a delegate of ``owner``. Raises ``DELEGATION``, ``EXPIRED``, ``REVOKED`` and ``NO_QUORUM``."""
         now = int(self._clock())
         if peer.role == WORKLOAD:
-            # A connection outlasts the certificate with which it began.
-            if now >= _dates_of(peer.certificate)[1]:
+            # A connection outlasts the certificate with which it began. Only its open calls may go on.
+            if not is_open and now >= _dates_of(peer.certificate)[1]:
                 raise RefusedError(Reason.EXPIRED, "the workload's token has expired", next_step="Get a new one.")
             team, found = await self._find(owner, "this workload", lambda each: _tls_name(owner, each) == peer.name)
         else:

@@ -58,17 +58,51 @@ class Blocks:
         signed = await asyncio.gather(*(stored(sign, paths[at : at + 16]) for at in range(0, len(paths), 16)))
         return [url for some in signed for url in some]
 
-    async def write(self, index: int, digest: bytes, pieces: Sequence[bytes]) -> None:
-        """Store a block durably, in place of any other with this index. Raises ``DIGEST``."""
+    async def write(self, index: int, digest: bytes, pieces: Sequence[bytes], root: bytes) -> None:
+        """Store a block durably, in place of any other with this index. But the one in the list with the digest
+        ``root`` stays. Raises ``DIGEST``."""
         path = self.layout.path(index, digest)
 
         def work() -> None:
             data = b"".join(pieces)
             self._check(index, digest, data)
             self._objects.put(path, data)
-            self._delete([each for each in self._objects.paths(path.rpartition("/")[0]) if each != path])
+            for other in self._objects.paths(path.rpartition("/")[0]):
+                if other != path and not self._delete_unless_listed(other, index, root):
+                    self._delete([path])
+                    raise RefusedError(Reason.DIGEST, f"the data set has another block {index}")
 
         await stored(work)
+
+    def _delete_unless_listed(self, path: str, index: int, root: bytes) -> bool:
+        """Returns whether the object is gone. A lock would not stop ``Complete`` at another coordinator."""
+        saved = None
+        listed = self._listed(index, root)
+        if listed is None:
+            try:
+                saved = self._objects.get(path, 0, self.layout.size(index))
+            except FileNotFoundError:
+                return True
+        elif path == self.layout.path(index, listed):
+            return False
+        self._delete([path])
+        # The list and `Complete` could both overtake a slow deletion.
+        if saved is not None and (listed := self._listed(index, root)) and path == self.layout.path(index, listed):
+            self._objects.put(path, saved)
+            return False
+        return True
+
+    def _listed(self, index: int, root: bytes) -> bytes | None:
+        """The digest that this block must have. None if the list is absent or damaged."""
+        layout = self.layout
+        if index == layout.count:
+            return root
+        try:
+            listed = self._objects.get(layout.path(layout.count, root), 0, layout.size(layout.count))
+            self._check(layout.count, root, listed)
+        except (FileNotFoundError, RefusedError):
+            return None
+        return split_digests(listed)[index]
 
     async def read(self, index: int, digest: bytes) -> AsyncGenerator[bytes]:
         """The block in pieces, NOT VERIFIED. Raises ``NOT_FOUND`` if the store says that it has no such object."""
@@ -102,16 +136,9 @@ class Blocks:
     async def require_listed(self, index: int, digest: bytes, root: bytes) -> None:
         """Raises ``DIGEST`` if the list with the digest ``root`` names another block for this index. If the store has
         lost or damaged that list, any block passes, so that the owner can repair the data set."""
-        layout, expected = self.layout, root
-        layout.size(index)  # checks the index
-        if index != layout.count:
-            try:
-                listed = b"".join([piece async for piece in self.read(layout.count, root)])
-                self._check(layout.count, root, listed)
-            except (StateError, RefusedError):
-                return
-            expected = split_digests(listed)[index]
-        if digest != expected:
+        self.layout.path(index, digest)  # checks the index
+        expected = await stored(self._listed, index, root)
+        if expected is not None and digest != expected:
             raise RefusedError(Reason.DIGEST, f"the data set has another block {index}", expected=expected.hex())
 
     async def remove(self) -> None:

@@ -59,6 +59,7 @@ WHERE one.digest = ? AND other.digest = ? AND one.leaf_index < other.leaf_index 
 """
 _KEEP: Final = "INSERT OR IGNORE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
 _REVOKED: Final = Topic(REVOCATIONS.name).tag
+_POLICY: Final = Topic(POLICY_KIND).tag
 _OFFERED: Final = 16
 _LISTS: Final = owners.DataSetValue.KIND, owners.ServiceValue.KIND, Delegations.KIND
 
@@ -101,6 +102,8 @@ class Kept:
         self._kept: dict[str, list[tuple[InForce, int]]] = {}
         """By tag: each kept change, and when the admin approved its loss."""
         self._covered: Cache[tuple[str, str, str], bool] = Cache(64)
+        self._own: dict[str, bool] = {}
+        """By digest: whether a policy names this custodian."""
         self._load()
         changes.kept = partial(self._still_kept, changes)
         changes.offers.append(self._offers)
@@ -149,12 +152,25 @@ class Kept:
 
     def _lost_policy(self, earlier: Changes) -> list[tuple[str, InForce]]:
         """This custodian's last policy, if it is lost. The topic's last change could be a bundle for others."""
-        topic = Topic(POLICY_KIND)
-        for each in reversed(earlier.all_of(topic, earlier.decided_size)):
-            named = peek_bulletin(each.content).body.get("custodians")
-            if isinstance(named, list) and self._keystore.custodian_id in named:
-                return [(topic.tag, each)] if self._changes.index_of(each.digest) is None else []
+        for each in reversed(earlier.all_of(Topic(POLICY_KIND), earlier.decided_size)):
+            if self._is_own(each):
+                return [(_POLICY, each)] if self._changes.index_of(each.digest) is None else []
         return []
+
+    def _is_own(self, policy: InForce) -> bool:
+        if policy.digest not in self._own:
+            named = peek_bulletin(policy.content).body.get("custodians")
+            self._own[policy.digest] = isinstance(named, list) and self._keystore.custodian_id in named
+        return self._own[policy.digest]
+
+    def _rival(self, log: Changes, tag: str, size: int, kept: InForce) -> InForce | None:
+        """The log's last change that could end the kept one."""
+        found = log.at(tag, size)
+        # All policies share one topic. The coordinator could enter only the bundle for other custodians.
+        if tag == _POLICY and self._is_own(kept):
+            while found is not None and not self._is_own(found):
+                found = log.at(tag, found.index)
+        return found
 
     def _overtaken(self, earlier: Changes) -> Iterator[tuple[str, InForce]]:
         """Each epoch's last notice, if it is not the last one in the new log. Older consents could be valid again."""
@@ -204,12 +220,12 @@ class Kept:
             self._kept.setdefault(str(tag), []).append((change, number(since)))
 
     def _still_kept(self, log: Changes, tag: str, size: int) -> list[InForce]:
-        if tag not in self._kept:
-            return []
-        in_log = log.at(tag, size)
-        if in_log is None:
-            return [kept for kept, _ in self._kept[tag]]
-        return [kept for kept, since in self._kept[tag] if not self._supersedes(log, tag, in_log, kept, since)]
+        still = []
+        for kept, since in self._kept.get(tag, ()):
+            in_log = self._rival(log, tag, size, kept)
+            if in_log is None or not self._supersedes(log, tag, in_log, kept, since):
+                still.append(kept)
+        return still
 
     def _supersedes(self, log: Changes, tag: str, change: InForce, kept: InForce, since: int) -> bool:
         """Whether this change of the log ends the one that is kept under its tag."""
@@ -287,8 +303,8 @@ class Kept:
         """The log's changes that this custodian does not use fully, because it keeps another beside them."""
         # A restriction is reported as in force before it is decided.
         places = ((tag, size) for tag in self._kept for size in (self._changes.decided_size, MAX_INTEGER))
-        found = (self._changes.at(*place) for place in places if self._changes.kept(*place))
-        return [each.digest for each in found if each is not None]
+        found = (self._rival(self._changes, *place, kept) for place in places for kept in self._changes.kept(*place))
+        return sorted({each.digest for each in found if each is not None})
 
     def _offers(self) -> list[bytes]:
         if self._earlier is None or not self._kept:

@@ -22,7 +22,7 @@ import grpc
 import grpc.aio
 from grpc_status import rpc_status
 
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_runtime.messages import known_fields
 from keyquorum_runtime.rpc.errors import NOW_KEY, to_status
 
@@ -35,6 +35,7 @@ __all__ = ["ACTS_FOR_KEY", "ANY_ROLE", "Guard", "Peer", "peer_of"]
 ANY_ROLE = frozenset({"*"})
 ACTS_FOR_KEY = "keyquorum-for"
 """The metadata of a call that names the owner for which the caller acts."""
+_RECHECK_SECONDS = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +83,17 @@ def _certified(context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
     return Peer(parts[0], parts[1], parts[2], b"".join(auth.get("x509_pem_cert", [])))
 
 
+def _acts_for(context: grpc.aio.ServicerContext[Any, Any]) -> str:
+    return next((str(value) for key, value in context.invocation_metadata() or () if key == ACTS_FOR_KEY), "")
+
+
+def _rights(peer: Peer) -> object:
+    """What services check when a call begins. A renewal of the delegation does not change it."""
+    if (given := peer.delegation) is None:
+        return None
+    return peer.team, given.fingerprint, given.actions, given.keys, given.classifications, given.names
+
+
 class Guard(grpc.aio.ServerInterceptor):
     """The interceptor. ``roles`` has the allowed roles for each method or service.
 
@@ -89,6 +101,7 @@ class Guard(grpc.aio.ServerInterceptor):
     ``observe(method, reason)`` is called after each call, with an empty reason if it succeeded. ``report(method,
     reference, exception)`` is called for unexpected exceptions. ``admit`` can refuse a caller by raising an error.
     ``acting(peer, name, method)`` returns the caller as services see it, if it wants to act for the owner ``name``.
+    Both are asked again during a stream, ``acting`` with ``is_open=True``.
     """
 
     def __init__(
@@ -99,7 +112,7 @@ class Guard(grpc.aio.ServerInterceptor):
         observe: Callable[[str, str], None] = lambda method, reason: None,
         report: Callable[[str, str, BaseException], None],
         admit: Callable[[Peer], None] = lambda peer: None,
-        acting: Callable[[Peer, str, str], Awaitable[Peer]] | None = None,
+        acting: Callable[..., Awaitable[Peer]] | None = None,
     ) -> None:
         self._cluster = cluster
         self._roles = dict(roles)
@@ -124,7 +137,7 @@ class Guard(grpc.aio.ServerInterceptor):
         if handler.response_streaming:
             streaming: Any = handler.stream_stream if handler.request_streaming else handler.unary_stream
             if not handler.request_streaming and inspect.isasyncgenfunction(streaming):
-                streaming = partial(self._send_while_admitted, streaming)
+                streaming = partial(self._send_while_admitted, method, streaming)
             wrapped = self._streaming(method, streaming)
             make = (
                 grpc.stream_stream_rpc_method_handler
@@ -134,7 +147,7 @@ class Guard(grpc.aio.ServerInterceptor):
         else:
             single = handler.stream_unary if handler.request_streaming else handler.unary_unary
             if handler.request_streaming:
-                single = partial(self._receive_while_admitted, cast(Callable[..., Any], single))
+                single = partial(self._receive_while_admitted, method, cast(Callable[..., Any], single))
             wrapped = self._single(method, cast(Callable[..., Any], single))
             make = (
                 grpc.stream_unary_rpc_method_handler
@@ -158,8 +171,7 @@ class Guard(grpc.aio.ServerInterceptor):
             )
         self._admit(peer)
         if self._acting is not None:
-            name = next((str(value) for key, value in context.invocation_metadata() or () if key == ACTS_FOR_KEY), "")
-            peer = await self._acting(peer, name, method)
+            peer = await self._acting(peer, _acts_for(context), method)
             _acting.set((context, peer))
         if "*" not in allowed and peer.role not in allowed:
             raise RefusedError(
@@ -169,29 +181,54 @@ class Guard(grpc.aio.ServerInterceptor):
                 actual=peer.role,
             )
 
-    async def _send_while_admitted(self, call: Callable[..., Any], request: Any, context: Any) -> AsyncIterator[Any]:
-        peer = _certified(context)
+    def _repeated_check(self, method: str, context: Any) -> Callable[[], Awaitable[None]]:
+        """A check that the caller of an open stream still has its certificate, its name and its delegation."""
+        peer, rights = _certified(context), _rights(peer_of(context))
+        checked = time.monotonic()
+
+        async def check() -> None:
+            nonlocal checked
+            # This reads the database, which is too slow for each message.
+            if self._acting is not None and time.monotonic() - checked >= _RECHECK_SECONDS:
+                present = await self._acting(peer, _acts_for(context), method, is_open=True)
+                # Only the service knows whether narrower rights still cover the call.
+                if _rights(present) != rights:
+                    raise UnavailableError(
+                        Reason.UNAVAILABLE,
+                        "the delegation has changed during this call",
+                        next_step="Try again.",
+                        details={RETRY_AFTER: "1"},
+                    )
+                checked = time.monotonic()
+            self._admit(peer)
+
+        return check
+
+    async def _send_while_admitted(
+        self, method: str, call: Callable[..., Any], request: Any, context: Any
+    ) -> AsyncIterator[Any]:
+        check = self._repeated_check(method, context)
         async with aclosing(call(request, context)) as responses:
             async for response in responses:
                 # A thief could keep a stream open, and read on after its certificate was withdrawn.
-                self._admit(peer)
+                await check()
                 yield response
 
-    async def _receive_while_admitted(self, call: Callable[..., Any], requests: Any, context: Any) -> Any:
-        peer = _certified(context)
+    async def _receive_while_admitted(self, method: str, call: Callable[..., Any], requests: Any, context: Any) -> Any:
+        check = self._repeated_check(method, context)
 
         async def admitted() -> AsyncIterator[Any]:
             async for request in requests:
                 # A thief could open a stream early, and write or end it after its certificate was withdrawn.
-                self._admit(peer)
+                await check()
                 yield request
-                self._admit(peer)  # the call may have waited for its turn
-            self._admit(peer)
+                await check()  # the call may have waited for its turn
+            await check()
 
         answer = asyncio.create_task(call(admitted(), context))
         try:
-            while not (await asyncio.wait([answer], timeout=1))[0]:
-                self._admit(peer)  # silent streams could block the thief's successor
+            while not (await asyncio.wait([answer], timeout=_RECHECK_SECONDS))[0]:
+                await check()  # silent streams could block the thief's successor
             return answer.result()
         finally:
             answer.cancel()
