@@ -192,7 +192,7 @@ class Contents:
     async def _copy_to_serve(self, digest: str, before: Roster | None) -> bytes | None:
         """The smallest copy with valid signatures, because a liar can pad one. Without ``before``, the largest copy."""
         smallest = None
-        for sha256 in await self._copies(digest):
+        for sha256 in await self.copy_digests(digest):
             if before is None:
                 return await self._content(sha256)
             # Each call would verify all false copies again.
@@ -213,10 +213,11 @@ class Contents:
 
         They are loaded one at a time, because a lying custodian can add many. With a limit on their number, it could
         push out the true one."""
-        for sha256 in await self._copies(digest):
+        for sha256 in await self.copy_digests(digest):
             yield await self._content(sha256)
 
-    async def _copies(self, digest: str) -> list[str]:
+    async def copy_digests(self, digest: str) -> list[str]:
+        """The SHA-256 of each stored envelope of one roster, the largest first."""
         same = ChangeRow.digest == digest, ChangeRow.kind == ROSTER.kind
         query = select(ChangeRow.content_sha256).where(*same).order_by(ChangeRow.size.desc())
         return await self._database.read(lambda session: list(session.scalars(query)))

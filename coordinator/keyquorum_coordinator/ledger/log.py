@@ -154,6 +154,10 @@ class Log:
                 if self.confirmed or signed.checkpoint.size <= edge.size:
                     check_root(signed, tree)
         except (RefusedError, MalformedError) as error:
+            # A reader can be the first to meet a replica that lacks leaves. These can come back, so this is no fork.
+            if self.confirmed and self._is_replaced(self.server()):
+                self.confirmed = False
+                raise not_confirmed() from None
             self._failure = error
             raise
         with self._state:
@@ -219,6 +223,15 @@ class Log:
         """Identifies the running database server. Another value means that the database can be another version."""
         return self._leaves.server()
 
+    def _is_replaced(self, server: str) -> bool:
+        """Whether there was a restart, a failover or a restore since :meth:`confirm`."""
+        return self._doubting and server != self._server
+
+    def doubt(self) -> None:
+        """Write nothing until the next :meth:`confirm`."""
+        with self._writing:
+            self.confirmed = False
+
     def agrees(self, signed: SignedCheckpoint) -> bool:
         """Whether the log has the leaves of this checkpoint."""
         size = signed.checkpoint.size
@@ -278,7 +291,7 @@ class Log:
         if self._failure is not None:
             raise self._failure
         with self._writing, self._leaves.exclusive() as server:
-            if self._doubting and server != self._server:  # a restart, a failover or a restored backup
+            if self._is_replaced(server):
                 self.confirmed = False
             if not self.confirmed:
                 raise not_confirmed()

@@ -13,8 +13,8 @@ the others. Then it is in one of these states:
 - ``forked``: the log contradicts what custodians accepted.
 
 A custodian that appears later with a newer checkpoint has the same effect. A checkpoint counts only with the log's own
-signatures, so a lying custodian can't stop the cluster. Custodians of earlier releases can only tell the size that they
-accepted, without proof. These sizes count if a quorum reports them.
+signatures, so a lying custodian can't invent one. It can hide one (docs/reference/limits.md). Custodians of earlier
+releases can only tell the size that they accepted, without proof. These sizes count if a quorum reports them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal, TypeAlias
 
 import grpc.aio
@@ -60,7 +60,7 @@ class _Known:
     """One custodian's report about the log. ``signed`` is its newest checkpoint; None if it has none, or can't prove
     it.
 
-    ``counts`` is False if the custodian itself was restored, so that its memory can be old."""
+    ``counts`` is False if the custodian itself was restored, or if the answer is from before a failover."""
 
     connection: int
     asked_at: float
@@ -95,6 +95,7 @@ class Confirmation:
         self._pass_on = pass_on
         self._name = log_name(log.keys)
         self._known: dict[str, _Known] = {}
+        self._server = ""
         self._enough_since = 0.0
         self._closed_at, self._said = time.monotonic(), False
         self.state: State = "asking"
@@ -154,6 +155,9 @@ class Confirmation:
     async def _look(self) -> bool:
         """Ask and decide. Returns whether to do it again at once."""
         server = await uninterrupted(self._ledger.server)
+        if server != self._server:
+            await self._ask_again()
+            self._server = server
         due = [link for link in self._fanout.links.values() if self._due(link)]
         if self.state == "current" and not due and self._ledger.confirmed:
             return False
@@ -161,6 +165,16 @@ class Confirmation:
         if all(link.first_probe.is_set() for link in self._fanout.links.values()):
             self.looked.set()
         return await self._decide(server)
+
+    async def _ask_again(self) -> None:
+        """Close the log until custodians have answered again, because another database server has taken over.
+
+        It can lack leaves that other coordinators wrote after the earlier answers. Their checkpoints remain proofs."""
+        self._known = {name: replace(known, connection=0, counts=False) for name, known in self._known.items()}
+        self._enough_since = 0.0
+        if self.state == "current":
+            self._stop("asking", self._asking(self._fanout.links))
+        await uninterrupted(self._ledger.doubt)
 
     def _due(self, link: Link) -> bool:
         if not link.connected:

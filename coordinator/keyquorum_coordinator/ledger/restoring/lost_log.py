@@ -21,6 +21,7 @@ from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.types import Change, Continuation
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
+from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
@@ -50,8 +51,8 @@ async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Con
     (first,) = await sequencer.leaves(0, 1)
     if _CONTINUATION not in first:
         return
-    roster = await contents.stored(fanout.roster.digest)
-    if roster is not None and await sequencer.find(change_id(roster.content_sha256)) is not None:
+    # Otherwise each later roster would let a liar set the ledger's time, or hold up all changes with its report.
+    if await _is_named(sequencer, contents, fanout.roster):
         return
     with contextlib.suppress(TimeoutError):
         await fanout.ready(_ANSWER_SECONDS)
@@ -64,6 +65,18 @@ async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Con
         except StateError as error:
             if error.reason is not Reason.EXISTS:
                 raise
+
+
+async def _is_named(sequencer: Sequencer, contents: Contents, own: Roster) -> bool:
+    """Whether the log has a roster that names it: ``own``, or one before it. The old changes came before that leaf."""
+    roster: Roster | None = own
+    while roster is not None and roster.log_key == own.log_key:
+        # A liar can have a copy stored that never gets a leaf.
+        for sha256 in await contents.copy_digests(roster.digest):
+            if await sequencer.find(change_id(sha256)) is not None:
+                return True
+        roster = await contents.roster(roster.previous)
+    return False
 
 
 async def _reports(fanout: Fanout, contents: Contents) -> dict[str, Report]:
