@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from typing import Final
 
@@ -75,6 +76,8 @@ class Contents:
         """For the digest of each stored roster: that of the one before it."""
         self._follows: dict[str, bool] = {}
         """For the SHA-256 of a roster's copy: whether it is the valid successor of the roster that it names."""
+        self._waited: dict[str, float] = {}
+        """For each custodian: the seconds that :meth:`find` has waited for it."""
 
     async def keep(self, content: bytes, *, limited: bool = True) -> None:
         """Only a ``limited`` change counts for its owner's quota. Raises :class:`MalformedError`, ``QUOTA`` and
@@ -231,8 +234,13 @@ class Contents:
         If the digest is only the word of the custodian ``named_by``, that counts for its quota. Raises ``QUOTA``."""
         if (row := await self.stored(digest, of_leaf=of_leaf)) is not None:
             return row
-        for link in (link for link in self._fanout.links.values() if link.connected):
-            if (row := await self._fetch(digest, link, of_leaf=of_leaf)) is not None:
+        links = {name: link for name, link in self._fanout.links.items() if link.connected}
+        # In a fixed order, a slow liar could delay each lost content by seconds.
+        for name in sorted(links, key=lambda each: int(self._waited.get(each, 0))):
+            began = time.monotonic()
+            row = await self._fetch(digest, links[name], of_leaf=of_leaf)
+            self._waited[name] = self._waited.get(name, 0) + time.monotonic() - began
+            if row is not None:
                 if named_by:
                     self._charge(named_by, row.size)
                 with contextlib.suppress(KeyquorumError):

@@ -228,3 +228,12 @@ async def test_invented_teams_cause_only_so_many_questions_an_hour(scene, monkey
             await ends.ends()
         assert teams.of.await_count == hour * (1 + 4)
     assert {each.args[0] for each in teams.of.await_args_list} == {"hospital", *invented}
+
+
+async def test_a_slow_liar_delays_only_the_first_lost_content(scene, monkeypatch):
+    lost = {name_of(each).digest: each for each in (scene.withdrawal() for _ in range(3))}
+    honest = Mock(Read=AsyncMock(side_effect=lambda request, **_: copies.ReadResponse(content=lost[request.content])))
+    scene.fanout.links["honest"] = SimpleNamespace(connected=True, ledger_copies=honest)
+    monkeypatch.setattr(stored, "time", SimpleNamespace(monotonic=lambda: 5 * len(scene.fetched)))
+    assert {digest: (await scene.contents.find(digest)).content for digest in lost} == lost
+    assert len(scene.fetched) == 1
