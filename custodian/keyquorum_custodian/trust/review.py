@@ -7,6 +7,7 @@ waits for a review.
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,7 +17,7 @@ from keyquorum_core.joining.documents import CUSTODIANS_POLICY, ROSTER, Document
 from keyquorum_core.joining.register import Register
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.config import CustodianConfig
-from keyquorum_runtime.joining.differences import differences
+from keyquorum_runtime.joining.differences import REVOCABLE, differences, revoked_notes
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.memory import JoiningStore
 
@@ -83,6 +84,8 @@ class DocumentReview:
     def changes(self, in_use: Document | None, waiting: Document, register: Register | None = None) -> tuple[str, ...]:
         """The difference to the document in use, and to a later one that the admin has approved."""
         lines = differences(in_use, waiting, register)
+        if in_use is not None and in_use.kind in REVOCABLE:
+            lines = (*lines, *revoked_notes(in_use, self._revocations()))
         envelope = self._memory.get(f"{_note(waiting.kind)} envelope")
         if in_use is None or not envelope:
             return lines
@@ -92,6 +95,12 @@ class DocumentReview:
             return lines
         heading = f"  You have approved {approved.title}, but it is not in use here. Compared with that one:"
         return (*lines, heading, *differences(approved, waiting, register))
+
+    def _revocations(self) -> Iterator[Document]:
+        """The installed list, and the one that restricts before this custodian accepts it."""
+        for source in (LEDGER, ACCEPTED, ""):
+            with suppress(KeyquorumError):  # there is no such list
+                yield Document.peek(content_of(self.file(REVOCATIONS.name, source)))
 
 
 def _note(kind: str) -> str:

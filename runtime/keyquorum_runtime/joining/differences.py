@@ -11,7 +11,7 @@ import hashlib
 import json
 import re
 import ssl
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError
-from keyquorum_core.joining.documents import MEMBERS, Document, read_members
+from keyquorum_core.joining.documents import MEMBERS, ROSTER, Document, read_members
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.words import words_of
@@ -32,6 +32,7 @@ from keyquorum_runtime.tls.pairs import is_one_of
 
 __all__ = [
     "NOT_SHOWABLE",
+    "REVOCABLE",
     "certificate_facts",
     "changes",
     "differences",
@@ -39,11 +40,14 @@ __all__ = [
     "key_changes",
     "names_keys_of",
     "removals",
+    "revoked_notes",
     "visible_rows",
 ]
 
 NOT_SHOWABLE: Final = "! NOT SHOWABLE: its text would be far larger than the document itself. Refuse it."
 """The only line for a document above the budget."""
+REVOCABLE: Final = ("policy", ROSTER)
+"""The kinds of documents that a revocation can name."""
 # The budgets grow with the input. With fixed ones, each of many small proposals could cost as much as the largest.
 _FREE_CHARACTERS: Final = 64 << 10
 _CHARACTERS_PER_BYTE: Final = 8
@@ -141,6 +145,19 @@ def removals(before: Document, after: Document) -> list[str]:
         if any(each.startswith("-") for each in found):
             lines += [each for each in found if not each.startswith("+")]
     return [f"  Compared with {before.title}, it lacks:", *lines] if lines else []
+
+
+def revoked_notes(before: Document, lists: Iterable[Document | None]) -> list[str]:
+    """A warning for the successor of ``before``, if one of these lists of revocations names ``before``."""
+    # A revocation names a digest. One operator could undo it with a successor that only has other dates.
+    for each in lists:
+        if each is None or not isinstance(each.content, Bulletin):
+            continue
+        with suppress(MalformedError):  # no custodian uses such a list
+            if entry := Revocations.read(each.content).find(before.kind, before.digest):
+                warning = f"! {before.title} is REVOKED. All that this document keeps of it comes into force again."
+                return [warning, f"  The reason was: {json.dumps(entry.reason)}"]
+    return []
 
 
 def changes(before: Roster | None, after: Roster) -> list[str]:

@@ -400,6 +400,13 @@ class Inbox:
                 f"{base.title} is not in the ledger yet, and you have not signed it",
                 next_step="Repeat this when `keyquorum sign --all` says that it is in force.",
             )
+        # The ledger's first list names no predecessor. The coordinator could show an old one, with removed owners.
+        if not (base and base.cluster_id) and _could_be_upgraded(view.register):
+            raise StateError(
+                Reason.STATE,
+                "this would sign the ledger's first list of members, and you have not read that list",
+                next_step="Add this member to cluster.yaml, and run `keyquorum cluster apply`. Check every member.",
+            )
         body = {**(base.body if base else {}), str(request): digest}
         made = Bulletin(request.cluster, MEMBERS, view.next_version(MEMBERS), now, now + 365 * _DAY, body)
         return self._propose(view, Document.peek(sign_bulletin(view.as_change(made), ())))
@@ -468,6 +475,14 @@ def _require_open_version(known: Register, roster: Document) -> None:
             f"another {roster.title} is complete already",
             next_step="Run `keyquorum sign --all`, so that your profile follows it. Then repeat this command.",
         )
+
+
+def _could_be_upgraded(known: Register) -> bool:
+    """Whether the cluster has an id, but is not known to have had it since its first roster."""
+    if known.roster is None or not known.roster.cluster_id:
+        return False
+    first = known.history()[0]
+    return first.version > 1 or not first.cluster_id
 
 
 def _second_roster(other: Document) -> RefusedError:

@@ -9,13 +9,14 @@ from typing import Final, Literal
 from keyquorum.admin.inbox.effects import Consequence, in_lines
 from keyquorum.admin.operators.lineage import on_its_way
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.joining.documents import MEMBERS, REFUSAL, ROSTER, Document, read_members
+from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, REFUSAL, ROSTER, Document, read_members
 from keyquorum_core.joining.pools import is_pool
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_runtime.joining.differences import NOT_SHOWABLE, differences, removals
+from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_runtime.joining.differences import NOT_SHOWABLE, REVOCABLE, differences, removals, revoked_notes
 
 __all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView"]
 
@@ -85,6 +86,7 @@ class OperatorView:
         self._identity = own.person[1]
         self._decided = decided
         self._proposals: dict[str, list[Document]] = {}
+        self._revoked: dict[str, list[str]] = {}
         self._lines: dict[str, str] = {}
         hidden = (each for each in (in_ledger or {}).values() if self.base(each.slot) is each)
         found = (*register.chain[-1:], *hidden, *register.accepted.values(), *register.proposals)
@@ -256,6 +258,31 @@ class OperatorView:
 
     def changes(self, document: Document) -> tuple[str, ...]:
         """What a signature on this document would change."""
+        return (*self._differences(document), *self._revoked_notes(document))
+
+    def _revoked_notes(self, document: Document) -> list[str]:
+        """A warning if the version that a policy or roster replaces is revoked, or could be."""
+        before = self._predecessor(document) or self.base(document.slot)
+        if document.kind not in REVOCABLE or before is None or before.digest == document.digest:
+            return []
+        if before.digest not in self._revoked:  # a long list is read once, not for each proposal
+            lists = (self.in_ledger or {}).get(REVOCATIONS.name), self.register.last(REVOCATIONS.name)
+            self._revoked[before.digest] = revoked_notes(before, lists)
+        if notes := self._revoked[before.digest]:
+            return notes
+        # The coordinator could invent an outage, and hide the list on its board.
+        if self.in_ledger is None and self.register.roster and self.register.roster.cluster_id:
+            return [f"  No quorum of custodians answers, so {before.title} could be revoked."]
+        return []
+
+    def _newly_bound(self, before: Document, bundle: Document) -> list[str]:
+        """The present or former custodians that a policy bundle names, and its predecessor does not."""
+        if bundle.slot != CUSTODIANS_POLICY:
+            return []
+        known = {each.id for roster in self.register.history() for each in roster.custodians}
+        return sorted(name for name in known if _binds(bundle, name) and not _binds(before, name))
+
+    def _differences(self, document: Document) -> tuple[str, ...]:
         register, last = self.register, self.base(document.slot)
         if self.needs_successor(document):
             note = "  The board takes no more signatures for it. `keyquorum cluster apply` makes its successor."
@@ -276,7 +303,11 @@ class OperatorView:
             notes.append("  It names no predecessor. So it is shown in full.")
         notes += self._cancels_complete(document.slot, document.replaces, document.digest)
         notes += self._cancels_own(document)
-        if before is None:
+        # A custodian uses the newest bundle that names it. One more name could replace all of its rules.
+        others = ", ".join(self._newly_bound(before, document)) if before else ""
+        if others:
+            notes.append(f"! It replaces ALL rules of {others}, which its predecessor omits. So it is shown in full.")
+        if before is None or others:
             return (*notes, *self._in_full(document))
         return (*notes, *differences(before, document, register))
 
@@ -421,3 +452,8 @@ class OperatorView:
         found = sorted(self.register.refusals(digest).items())
         # With lines of its own, one operator could show the digest of a hidden proposal with harmless changes.
         return tuple(f"{name}: {' '.join(reason.split())}" for name, reason in found)
+
+
+def _binds(bundle: Document, custodian: str) -> bool:
+    named = bundle.body.get("custodians")
+    return isinstance(named, list) and custodian in named

@@ -1,0 +1,101 @@
+"""per and the coordinator choose a predecessor that is not what custodians use, so that a difference looks small."""
+
+import time
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER
+from keyquorum_core.operators.roster import sign_roster
+from tests.adversarial.ledger import test_hidden_changes as hidden
+from tests.adversarial.ledger.test_hidden_changes import DAY, agree, key_of, owners_at
+from tests.adversarial.one_liar.test_misleading_differences import RULE, SAME, cosigned, edited_policy, permits
+from tests.adversarial.operators.test_one_hostile_operator import next_members, next_roster
+from tests.adversarial.operators.test_successors_of_void_documents import stated
+from tests.adversarial.operators.test_unseen_and_void_documents import post
+from tests.support import policies
+from tests.support.ceremonies import refused
+
+founded, scene = hidden.founded, hidden.scene
+
+
+def revoke(scene, target, slot):
+    last, now = scene.board.register.last(slot), int(time.time())
+    body = {"revoked": [{"at": now, "reason": "unsafe", "subject": last.digest, "target": target}], "lifted": []}
+    post(scene, next_members(scene, kind="revocations", version=1, replaces="", body=body), "olga", "per")
+    return last
+
+
+def renewed(last):
+    return replace(last.content, version=last.version + 1, replaces=last.digest, expires_at=last.expires_at + DAY)
+
+
+def test_new_dates_do_not_hide_the_return_of_a_revoked_policy(scene, monkeypatch):
+    last = revoke(scene, "policy", CUSTODIANS_POLICY)
+    stated(scene, monkeypatch)
+    with scene.custodian("ch-1") as node:
+        refused(Reason.REVOKED, node.gate.require_policy)
+    read = cosigned(scene, renewed(last))
+    with scene.custodian("ch-1") as node:
+        node.gate.require_policy()
+    assert ["is REVOKED" in each for each in read] == [True, True], read
+
+
+def test_new_dates_do_not_hide_the_return_of_a_revoked_roster(scene, monkeypatch):
+    last = revoke(scene, "roster", ROSTER)
+    stated(scene, monkeypatch)
+    scene.deliver("ch-1").choose("review")
+    made = next_roster(scene, expires_at=last.expires_at + DAY)
+    scene.board.post(sign_roster(made, [key_of(scene, "per")]))
+    in_inbox = scene.inbox("quinn").item(made.digest).changes
+    scene.inbox("quinn").sign(made.digest)
+    ((_, in_review),) = scene.deliver("ch-1").waiting()
+    assert ["is REVOKED" in str(each) for each in (in_inbox, in_review)] == [True, True]
+
+
+def test_an_inbox_says_that_it_could_miss_such_a_revocation(scene):
+    made = post(scene, renewed(revoke(scene, "policy", CUSTODIANS_POLICY)), "per")
+    withheld = scene.board.register.last("revocations").envelope
+    scene.board.lie = lambda items: [each for each in items if each != withheld]
+    assert "could be revoked" in str(scene.inbox("quinn").item(made.digest).changes)
+
+
+def test_a_bundle_for_one_custodian_does_not_hide_new_rules_for_the_others(scene, monkeypatch):
+    """olga has agreed that is-1 alone accepts simulated hardware. That is no quorum."""
+    simulated = {"classification": "medical", "to": policies.worker(development=True)}
+    lax = edited_policy(scene, RULE, "when { false }")
+    alone = post(scene, replace(lax, body=lax.body | {"custodians": ["is-1"]}), "olga", "per")
+    stated(scene, monkeypatch)
+    assert not permits(scene, **simulated)
+    read = cosigned(scene, replace(lax, version=3, replaces=alone.digest))
+    assert permits(scene, **simulated)
+    assert ["when { false }" in each for each in read] == [True, True], read[0]
+
+
+@pytest.mark.parametrize("scene", ["older"], indirect=True)
+def test_signing_requests_after_an_upgrade_brings_no_removed_owner_back(scene, monkeypatch):
+    quinn, mallory = scene.inbox("quinn"), scene.request("mallory").encode()
+    quinn.items()
+    scene.join("owner", "carl")
+    before = list(scene.board.truth.values())
+    agree(scene, owners=["alice"], oldest_release="0.1", **SAME)
+    scene.deliver("ch-1")
+    agree(scene, owners=["alice"], oldest_release="0.3", **SAME)
+    roster = scene.board.register.chain[-1].envelope
+    scene.board.lie = lambda _: [*before, roster, mallory]
+    scene.enter(roster)
+    scene.deliver("ch-1", enter=False)
+    assert owners_at(scene) == ["alice"]
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: {})  # that is the truth
+    monkeypatch.setattr(quinn._member.board, "post", lambda _: None)  # the coordinator only says OK
+    with suppress(StateError):
+        for request in map(scene.request, ("bob", "carl")):
+            assert "mallory" not in str(quinn.item(request.digest).changes)
+            quinn.sign(request.digest, request.words)
+    if signed := quinn.view().pending(MEMBERS):
+        by_per = hidden.Document.peek(hidden.sign_bulletin(signed.content, [key_of(scene, "per")]))
+        scene.enter(signed.verified([scene.board.register.roster], [by_per]).envelope)
+    scene.deliver("ch-1", enter=False)
+    assert "mallory" not in owners_at(scene)
