@@ -6,8 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum.admin.inbox.planning import _serves_as
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER
+from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from tests.adversarial.ledger import test_hidden_changes as hidden
 from tests.adversarial.ledger.test_hidden_changes import DAY, agree, key_of, owners_at
@@ -95,7 +97,13 @@ def test_signing_requests_after_an_upgrade_brings_no_removed_owner_back(scene, m
             assert "mallory" not in str(quinn.item(request.digest).changes)
             quinn.sign(request.digest, request.words)
     if signed := quinn.view().pending(MEMBERS):
-        by_per = hidden.Document.peek(hidden.sign_bulletin(signed.content, [key_of(scene, "per")]))
+        by_per = Document.peek(sign_bulletin(signed.content, [key_of(scene, "per")]))
         scene.enter(signed.verified([scene.board.register.roster], [by_per]).envelope)
     scene.deliver("ch-1", enter=False)
     assert "mallory" not in owners_at(scene)
+
+
+def test_a_plan_adopts_no_twin_with_a_number_in_place_of_true():
+    made = (Bulletin("demo", "inventory", 1, 1, 2, {"trusted": each}) for each in (True, True, 1))
+    draft, same, twin = (Document.peek(sign_bulletin(each, ())) for each in made)
+    assert [_serves_as(each, draft, 1) for each in (same, twin)] == [True, False]

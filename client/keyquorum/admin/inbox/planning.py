@@ -21,6 +21,7 @@ from keyquorum.admin.operators.revocations import body_after_void
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.attestation.inventory import INVENTORY
+from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document
@@ -163,7 +164,8 @@ def _serves_as(there: Document, draft: Document, now: int) -> bool:
     if there.expires_at < min(now + _RENEW, draft.expires_at):
         return False
     if draft.kind != ROSTER:
-        return (there.cluster_id, there.body) == (draft.cluster_id, draft.body)
+        # In Python, true equals 1. One operator could have a twin signed that every custodian refuses.
+        return (there.cluster_id, jcs.dumps(there.body)) == (draft.cluster_id, jcs.dumps(draft.body))
     if there.roster.oldest_release != draft.roster.oldest_release:
         return False
     names = ("version", "previous", "first_roster", "issued_at", "expires_at")
