@@ -56,7 +56,10 @@ def bind(
     worker: Worker,
     out: Annotated[Path, typer.Option(help="Folder for the cluster's image.")],
     image: Annotated[Path, typer.Option(help="The output of `build`.")] = _PLAIN,
-    minimum_roster: Annotated[int, typer.Option(min=1, help="The oldest roster version that the guest accepts.")] = 1,
+    minimum_roster: Annotated[
+        int | None,
+        typer.Option(min=1, help="The oldest roster version that the guest accepts. Default: that of the folder."),
+    ] = None,
     scratch_disk: Annotated[
         bool, typer.Option("--scratch-disk", help="Keep jobs' files on the largest spare disk, which is overwritten.")
     ] = False,

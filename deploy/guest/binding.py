@@ -29,7 +29,7 @@ def bind(
     worker: Path,
     out: Path,
     *,
-    minimum_roster: int = 1,
+    minimum_roster: int | None = None,
     scratch_disk: bool = False,
     roles: Collection[str] = ALL_ROLES,
 ) -> None:
@@ -44,7 +44,7 @@ def bind(
 
 
 def measured_files(
-    worker: Path, minimum_roster: int, *, scratch_disk: bool = False, roles: Collection[str] = ALL_ROLES
+    worker: Path, minimum_roster: int | None, *, scratch_disk: bool = False, roles: Collection[str] = ALL_ROLES
 ) -> dict[str, bytes]:
     """The operators' keys, the cluster id, and every setting that the volume does not have. Nothing is secret."""
     if not roles or not set(roles) <= set(ALL_ROLES):
@@ -53,6 +53,9 @@ def measured_files(
     operators = read_bytes(worker / settings.pop("operators"), "operators file")
     parse_operators(operators)
     roster = peek_roster(read_bytes(worker / settings["roster"], "the roster", 2 * MAX_ROSTER))
+    # The host chooses the first roster and the clock. It could bring an earlier roster, whose keys were stolen.
+    if minimum_roster is None:
+        minimum_roster = roster.version
     if roster.cluster_id:
         settings[CLUSTER_ID] = roster.cluster_id
     for name in (*volume.SETTINGS, *volume.FILES):

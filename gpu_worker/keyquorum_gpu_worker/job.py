@@ -185,11 +185,14 @@ class _Work:
         async with beat:
             try:
                 documents, keys = await asyncio.to_thread(self._accept)
+                roster = around.roster
                 if documents.manifest.options.nodes > 1:
                     self._meeting = Meeting(around, self._job, documents, self._stop)
                     await self._meeting.open(keys)
+                    # The coordinator can keep a rank waiting until its roster is replaced or has ended.
+                    roster = await self._newest_roster()
                 self._head_start = head_start_for(around, documents.manifest)
-                combination, grant = await self._obtain_key(documents, keys)
+                combination, grant = await self._obtain_key(documents, keys, roster)
             except JobLostError:
                 raise
             except KeyquorumError as error:
@@ -303,7 +306,7 @@ class _Work:
         return around.roster if around.newest_roster is None else await around.newest_roster()
 
     async def _obtain_key(
-        self, documents: JobDocuments, keys: JobKeys, roster: Roster | None = None
+        self, documents: JobDocuments, keys: JobKeys, roster: Roster
     ) -> tuple[Combination, QuorumLease]:
         around, parts = self._with, await self._data.parts(documents)
         self._data.require_jail()
@@ -311,7 +314,7 @@ class _Work:
         obtained = await obtain_key(
             around.link,
             documents,
-            roster or around.roster,
+            roster,
             keys,
             around.sources,
             clock=around.clock,

@@ -68,9 +68,12 @@ def _check_evidence(sources: Collection) -> Check:
 
 
 class Worker:
-    """One worker. Call :meth:`prepare`, then :meth:`one` or :meth:`serve`, and :meth:`close` at the end."""
+    """One worker. Call :meth:`prepare`, then :meth:`one` or :meth:`serve`, and :meth:`close` at the end.
 
-    def __init__(self, config: WorkerConfig) -> None:
+    The process of a pool's job starts from the pool's ``roster``.
+    """
+
+    def __init__(self, config: WorkerConfig, roster: Roster | None = None) -> None:
         self._config = config
         self._log = logger().bind(worker=config.name)
         self._scratch: Path = choose_base(config.scratch)
@@ -78,7 +81,7 @@ class Worker:
         self._collateral = DeliveredCollateral(config.name)
         self._sources.endorse = self._collateral.endorse
         self._tls = load_tls(config)
-        self._rosters = RosterInUse(config)
+        self._rosters = RosterInUse(config, inherited=roster)
         self._warnings = DailyWarnings(self._log.warning)
         self.share = whole_machine()
         self._machine = describe(self.share, config.region, self._sources.types, ALWAYS)
@@ -89,6 +92,11 @@ class Worker:
         self._draining = False
         self._has_run = False
         self._telling: asyncio.Task[None] | None = None
+
+    @property
+    def roster(self) -> Roster:
+        """The roster in use."""
+        return self._rosters.current
 
     def prepare(self) -> dict[str, object]:
         """Check that this machine can confine jobs and make evidence. Returns the contents of the ready line.

@@ -57,7 +57,7 @@ class Surroundings:
     draining: Callable[[], bool] = lambda: False
     """Whether the worker will be stopped soon."""
     newest_roster: Callable[[], Awaitable[Roster]] | None = None
-    """Returns the cluster's newest roster for the renewal of a lease: the committee can change while a job runs."""
+    """Returns the cluster's newest roster for a lease: the committee can change while a job waits or runs."""
 
     def waits(self, beat: Heartbeat, step: str) -> Waits:
         """Tells the coordinator, and so the owner, why a transfer waits."""

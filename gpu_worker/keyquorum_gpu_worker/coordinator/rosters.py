@@ -38,14 +38,19 @@ _OFFER_SECONDS: Final = 600
 
 
 class RosterInUse:
-    """The worker's roster. It never goes back to an older version. Raises the errors of :func:`load_roster`."""
+    """The worker's roster. It never goes back to an older version. Raises the errors of :func:`load_roster`.
 
-    def __init__(self, config: WorkerConfig, clock: Callable[[], float] = time.time) -> None:
+    ``inherited`` is the roster that another process of this worker has verified. It can be newer than the file.
+    """
+
+    def __init__(
+        self, config: WorkerConfig, clock: Callable[[], float] = time.time, *, inherited: Roster | None = None
+    ) -> None:
         self._config = config
         self._clock = clock
-        self._on_disk = True
+        self._on_disk = inherited is None
         self._ask_board()
-        self.current: Roster = load_roster(config, clock)
+        self.current: Roster = inherited or load_roster(config, clock)
         self._offered, self._offered_at = 0, 0.0
 
     @property

@@ -1,7 +1,7 @@
 """Runs one job that the pool has claimed: ``python -m keyquorum_gpu_worker.pool.child FOLDER CPU…``.
 
-The job comes as one line of hex on standard input. Its end goes to standard output as JSON. When standard input is
-closed, the job is stopped and given back, so it never outlives the pool.
+The job and the pool's roster come on standard input, as one line with two words of hex. The job's end goes to standard
+output as JSON. When standard input is closed, the job is stopped and given back, so it never outlives the pool.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import sys
 from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.stopping import run_until_stopped
 from keyquorum_gpu_worker.worker import Worker
@@ -49,8 +50,11 @@ def main() -> None:
         harden()
         if cpus:
             os.sched_setaffinity(0, map(int, cpus))
-        job = as_claimed(pb.Job.FromString(bytes.fromhex(sys.stdin.readline())))
-        run_service(_run(Worker(load_config(Path(directory))), job))
+        job_hex, _, roster_hex = sys.stdin.readline().partition(" ")
+        job = as_claimed(pb.Job.FromString(bytes.fromhex(job_hex)))
+        # A pool of release 0.2 sends no roster. It can still be running after its packages were upgraded.
+        roster = Roster.parse(bytes.fromhex(roster_hex)) if roster_hex else None
+        run_service(_run(Worker(load_config(Path(directory)), roster), job))
     except KeyquorumError as error:
         logs.logger().warning("job lost", **error.as_dict())
         sys.exit(1)

@@ -117,7 +117,9 @@ class Pool:
         self._processes.add(process)
         to_child = cast(asyncio.StreamWriter, process.stdin)
         try:
-            to_child.write(hint(job).SerializeToString().hex().encode() + b"\n")
+            # A read-only folder keeps a replaced roster, and the coordinator could hide the later ones from the child.
+            roster = self._worker.roster.payload()
+            to_child.write(f"{hint(job).SerializeToString().hex()} {roster.hex()}\n".encode())
             return await cast(asyncio.StreamReader, process.stdout).read()
         finally:
             self._processes.remove(process)
