@@ -25,6 +25,7 @@ from keyquorum_runtime.blocks.direct import BLOCK_SECONDS, DETOUR_SECONDS, Direc
 from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
 from keyquorum_runtime.blocks.read_urls import ReadUrls
 from keyquorum_runtime.blocks.write_urls import WriteUrls
+from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, ignored, to_verify
 from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.sending import answer_to
 
@@ -73,7 +74,7 @@ class Transfer(Direct):
         self._patience = patience
         self._waits = waits
         self._job_id = job_id
-        self._write_urls = WriteUrls(partial(self._stub.Locate, timeout=60), min(connections // 2, 8))
+        self._write_urls = WriteUrls(self._locate, min(connections // 2, 8))
         self._connections = asyncio.Semaphore(connections)
         self._lanes = connections + 1  # so that no connection is idle while a block is hashed, or on its way to disk
         super().__init__(self._lanes, self.layout.body_size)
@@ -119,7 +120,7 @@ class Transfer(Direct):
         async def attempt() -> None:
             async with self._connections:
                 if await self._direct(block, partial(self.exchange, data=[data]), write=True) is None:
-                    await answer_to(self._stub.Write(pieces(), timeout=BLOCK_SECONDS))
+                    ignored(as_claimed(await answer_to(self._stub.Write(pieces(), timeout=BLOCK_SECONDS))))
 
         await self._insist(attempt)
 
@@ -153,7 +154,7 @@ class Transfer(Direct):
                 if found := await self._direct(block, fetch):
                     return found[0]
                 data = await self._relayed(block)
-            if data is not None and (found := await self.in_thread(verified, data)):
+            if data is not None and (found := await self.in_thread(verified, to_verify(data))):
                 return found[0]
             raise RefusedError(
                 Reason.DIGEST,
@@ -169,7 +170,7 @@ class Transfer(Direct):
 
     async def _locate(self, request: pb.LocateBlockRequest) -> pb.LocateBlockResponse:
         located: pb.LocateBlockResponse = await self._stub.Locate(request, timeout=60)
-        return located
+        return hint(as_claimed(located))
 
     async def _insist(self, attempt: Callable[[], Awaitable[T]]) -> T:
         async def typed() -> T:
@@ -183,7 +184,7 @@ class Transfer(Direct):
 
         return await insist(typed, self._patience(), self._waits)
 
-    async def _relayed(self, block: pb.BlockName) -> bytes | None:
+    async def _relayed(self, block: pb.BlockName) -> Claimed[bytes] | None:
         pieces, left = [], self.layout.size(block.index)
         call = self._stub.Read(block, timeout=BLOCK_SECONDS)
         try:
@@ -194,7 +195,7 @@ class Transfer(Direct):
                     return None
         finally:
             call.cancel()
-        return b"".join(pieces)
+        return as_claimed(b"".join(pieces))
 
     async def _direct(self, block: pb.BlockName, exchange: _Exchange[T], *, write: bool = False) -> T | None:
         """The store's answer, or None if the block has to go through the coordinator."""
