@@ -15,7 +15,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import combinations, product
 from math import comb, prod
 
@@ -120,7 +120,7 @@ class Quorum:
     The reason is always ``QUORUM_RULE``.
     """
 
-    __slots__ = ("_bit", "_held", "_judged", "_masks", "_node", "_plain", "_resilience", "_sets", "committee", "ids")
+    __slots__ = ("_bit", "_judged", "_node", "_plain", "_resilience", "_seeds", "committee", "ids")
 
     committee: tuple[Custodian, ...]
     """The custodians, sorted by id."""
@@ -145,10 +145,7 @@ class Quorum:
         self._node, plain = parse_rule(rule, self.ids, jurisdictions)
         self._plain = json.dumps(plain, sort_keys=True)
         self._refuse_trivial()
-        self._masks, self._sets = _maximal_unqualified(self._node, self.ids, jurisdictions)
-        self._held = {
-            name: tuple(i for i, mask in enumerate(self._masks) if not mask & bit) for name, bit in self._bit.items()
-        }
+        self._seeds = _count_seeds(self._node, self.ids, jurisdictions)
         self._resilience: Resilience | None = None
         self._judged: dict[int, bool] = {}
 
@@ -211,7 +208,7 @@ class Quorum:
     def needing_more_than(self, count: int) -> tuple[str, ...]:
         """A quorum of more than ``count`` custodians that needs each of them. Empty if a limited search finds no such
         quorum."""
-        if max(map(len, self._sets)) < count:
+        if self._seeds.largest_set < count:
             return ()
         classes = _classes(self._node, [custodian.jurisdiction for custodian in self.committee])
         found = next((each for each in _minimal(self._node, classes) if each.bit_count() > count), 0)
@@ -232,42 +229,45 @@ class Quorum:
 
         Each set is a sorted tuple of ids. The sets are ordered by length, then lexicographically.
         """
-        return self._sets
+        return self._seeds.sets
 
     @property
     def unqualified_masks(self) -> tuple[int, ...]:
         """The :attr:`maximal_unqualified_sets` as bit masks, in the same order."""
-        return self._masks
+        return self._seeds.masks
 
     @property
     def seed_count(self) -> int:
         """The number of seeds in each epoch."""
-        return len(self._masks)
+        return self._seeds.count
 
     def holders(self, index: int) -> tuple[str, ...]:
         """The custodians that hold seed ``index``. Raises :class:`MalformedError` if there is no such seed."""
-        if not 0 <= index < len(self._masks):
-            raise MalformedError(Reason.QUORUM_RULE, "no such seed", expected=f"0…{len(self._masks) - 1}", actual=index)
-        return tuple(name for name, bit in self._bit.items() if not self._masks[index] & bit)
+        if not 0 <= index < self.seed_count:
+            raise MalformedError(Reason.QUORUM_RULE, "no such seed", expected=f"0…{self.seed_count - 1}", actual=index)
+        return tuple(name for name, bit in self._bit.items() if not self._seeds.masks[index] & bit)
 
     def holder_counts(self, mask: int) -> list[int]:
         """For each seed in order: how many custodians of the set hold it. The set is given as a :meth:`mask`."""
-        return [(mask & ~unqualified).bit_count() for unqualified in self._masks]
+        return [(mask & ~unqualified).bit_count() for unqualified in self._seeds.masks]
 
     def indices_of(self, custodian_id: str) -> tuple[int, ...]:
         """The indices of the seeds that a custodian holds, ascending. Empty if the rule never counts the custodian.
 
         Raises :class:`MalformedError` (``UNKNOWN_CUSTODIAN``) for an id outside the committee.
         """
-        try:
-            return self._held[custodian_id]
-        except KeyError:
+        self.require_member(custodian_id)
+        return self._seeds.held[custodian_id]
+
+    def require_member(self, custodian_id: str) -> None:
+        """Raises :class:`MalformedError` (``UNKNOWN_CUSTODIAN``) for an id outside the committee."""
+        if custodian_id not in self._bit:
             raise MalformedError(
                 Reason.UNKNOWN_CUSTODIAN,
                 "not a custodian of this committee",
                 expected=", ".join(self.ids),
                 actual=custodian_id[:40],
-            ) from None
+            )
 
     def resilience(self) -> Resilience:
         """The resilience report. The first call computes it, which can take a second.
@@ -275,7 +275,7 @@ class Quorum:
         Raises :class:`RefusedError` if the rule is too complex.
         """
         if self._resilience is None:
-            self._resilience = _resilience(self, self._node)
+            self._resilience = _resilience(self, self._node, self._seeds)
         return self._resilience
 
     def words(self) -> str:
@@ -346,18 +346,55 @@ def _maximal_counts(node: Node, classes: Sequence[Sequence[int]], work: _Work) -
     yield from descend(0, 0, (), ())
 
 
+@dataclass(frozen=True)
+class _Seeds:
+    """The seeds of a rule. Their lists can take seconds and 80 MB, so they are made only for a rule that is used.
+
+    Anyone can send a document with an invented rule, and it is parsed before its signatures are checked."""
+
+    ids: tuple[str, ...]
+    classes: tuple[tuple[int, ...], ...]
+    kinds: tuple[bytes, ...]
+    """From :func:`_maximal_counts`."""
+    count: int
+    count_of: Mapping[str, int]
+    """How many each custodian holds."""
+
+    @property
+    def largest_set(self) -> int:
+        return max(map(sum, self.kinds))
+
+    @cached_property
+    def sets(self) -> tuple[tuple[str, ...], ...]:
+        found = (
+            tuple(sorted(self.ids[i] for chosen in choice for i in chosen))
+            for counts in self.kinds
+            for choice in product(*map(combinations, self.classes, counts))
+        )
+        return tuple(sorted(found, key=lambda members: (len(members), members)))
+
+    @cached_property
+    def masks(self) -> tuple[int, ...]:
+        bits = {name: 1 << i for i, name in enumerate(self.ids)}
+        return tuple(sum(bits[name] for name in members) for members in self.sets)
+
+    @cached_property
+    def held(self) -> Mapping[str, tuple[int, ...]]:
+        masks = list(enumerate(self.masks))
+        return {name: tuple(index for index, mask in masks if not mask >> i & 1) for i, name in enumerate(self.ids)}
+
+
 @lru_cache(maxsize=32)
-def _maximal_unqualified(
-    node: Node, ids: tuple[str, ...], jurisdictions: tuple[str, ...]
-) -> tuple[tuple[int, ...], tuple[tuple[str, ...], ...]]:
-    """Masks and id tuples in seed order. Refuses rules that give a custodian too many seeds."""
+def _count_seeds(node: Node, ids: tuple[str, ...], jurisdictions: tuple[str, ...]) -> _Seeds:
+    """Refuses rules that give a custodian too many seeds."""
     classes = _classes(node, jurisdictions)
     work = _Work(node)
-    found: list[tuple[int, ...]] = []
-    held = [0] * len(classes)
+    found: list[bytes] = []
+    total, held = 0, [0] * len(classes)
     for counts in _maximal_counts(node, classes, work):
-        found.append(counts)
+        found.append(bytes(counts))
         ways = prod(comb(len(group), v) for group, v in zip(classes, counts, strict=True))
+        total += ways
         for c, (group, v) in enumerate(zip(classes, counts, strict=True)):
             held[c] += ways * (len(group) - v) // len(group)  # the sets that one given member is not in
     finished = work.spend()
@@ -377,14 +414,8 @@ def _maximal_unqualified(
             "the rule is too complex: its maximal unqualified sets cannot be computed",
             next_step="Use fewer overlapping lists of custodians.",
         )
-    sets = [
-        tuple(sorted(i for chosen in choice for i in chosen))
-        for counts in found
-        for choice in product(*(combinations(group, v) for group, v in zip(classes, counts, strict=True)))
-    ]
-    sets.sort(key=lambda members: (len(members), members))  # positions have the same order as ids
-    masks = tuple(sum(1 << i for i in members) for members in sets)
-    return masks, tuple(tuple(ids[i] for i in members) for members in sets)
+    count_of = {ids[i]: count for group, count in zip(classes, held, strict=True) for i in group}
+    return _Seeds(ids, classes, tuple(found), total, count_of)
 
 
 def _fewest(node: Node, classes: Sequence[Sequence[tuple[str, int]]]) -> tuple[str, ...]:
@@ -435,7 +466,7 @@ def _minimal(node: Node, classes: Sequence[Sequence[int]]) -> Iterator[int]:
     return descend(0, ())
 
 
-def _resilience(quorum: Quorum, node: Node) -> Resilience:
+def _resilience(quorum: Quorum, node: Node, seeds: _Seeds) -> Resilience:
     located = [custodian.jurisdiction for custodian in quorum.committee]
     masks = {
         jurisdiction: sum(1 << i for i, where in enumerate(located) if where == jurisdiction)
@@ -456,11 +487,11 @@ def _resilience(quorum: Quorum, node: Node) -> Resilience:
         custodians_example=few,
         fewest_jurisdictions_to_collude=len(allied),
         jurisdictions_example=allied,
-        most_that_may_fail=len(quorum.ids) - max(map(len, quorum.maximal_unqualified_sets)) - 1,
+        most_that_may_fail=len(quorum.ids) - seeds.largest_set - 1,
         veto_holders=tuple(name for i, name in enumerate(quorum.ids) if not node.holds(everyone & ~(1 << i))),
         veto_jurisdictions=tuple(name for name, mask in masks.items() if not node.holds(everyone & ~mask)),
         seed_count=quorum.seed_count,
-        seeds_per_custodian={name: len(quorum.indices_of(name)) for name in quorum.ids},
+        seeds_per_custodian={name: seeds.count_of[name] for name in quorum.ids},
     )
 
 

@@ -7,6 +7,9 @@ export class Refusal extends Error {
   }
 }
 
+/** A limit of this verifier alone. Custodians may accept the document, so it must not count as void. */
+export class TooComplex extends Refusal {}
+
 /** Refuses unless the condition holds. The message says what is wrong. */
 export function need(condition, reason, message) {
   if (!condition) throw new Refusal(reason, message);

@@ -13,6 +13,7 @@ from typing import Final
 from keyquorum_core.ceremony.checks import check_signed
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.crypto.signing import Unverified
+from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
 
@@ -21,6 +22,7 @@ __all__ = [
     "open_certificate_of",
     "peek_certificate",
     "read_certificate",
+    "require_quorum",
     "verify_certificate",
 ]
 
@@ -53,6 +55,19 @@ def open_certificate_of(envelope: bytes, roster_of: Callable[[str], Roster]) -> 
     unverified, certificate = read_certificate(envelope)
     verify_certificate(unverified, certificate, roster_of(certificate.plan.roster_digest))
     return certificate
+
+
+def require_quorum(envelope: bytes, roster: Roster) -> None:
+    """Checks that a certificate names this roster's committee and rule, without evaluating the rule that it names.
+
+    Raises :class:`MalformedError`, and :class:`RefusedError` (``CEREMONY``)."""
+    payload = Unverified(envelope, CERTIFICATE_TYPE, _WHAT, MAX_CERTIFICATE).payload
+    plan = Fields(loads(payload, _WHAT, max_bytes=MAX_CERTIFICATE), _WHAT).object("plan")
+    committee = [{"id": each.id, "jurisdiction": each.jurisdiction} for each in roster.custodians]
+    if plan.raw("custodians") != committee:
+        raise RefusedError(Reason.CEREMONY, "the epoch certificate is for another committee")
+    if plan.raw("quorum") != roster.quorum:
+        raise RefusedError(Reason.CEREMONY, "the epoch certificate is for another quorum rule")
 
 
 def read_certificate(envelope: bytes) -> tuple[Unverified, EpochCertificate]:

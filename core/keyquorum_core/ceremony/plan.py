@@ -178,7 +178,7 @@ def _check_sense(plan: CeremonyPlan) -> None:
     kind, target, certificate = plan.kind, plan.target, plan.certificate
     if kind in REBUILDING:
         check(CUSTODIAN_ID, target, "target in the ceremony plan")
-        plan.quorum.indices_of(target)
+        plan.quorum.require_member(target)
     elif target:
         raise _senseless(f"{kind} has no target", actual=target)
     first = kind is Kind.GENERATE and plan.epoch == 1

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final
 
-from keyquorum_core.ceremony.certified import peek_certificate, read_certificate, verify_certificate
+from keyquorum_core.ceremony.certified import peek_certificate, read_certificate, require_quorum, verify_certificate
 from keyquorum_core.ceremony.checks import check_present
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME
@@ -101,6 +101,8 @@ def name_certificate(content: bytes) -> tuple[Topic, str]:
 def judge_certificate(content: bytes, state: State) -> Effect:
     """The rule for epoch certificates."""
     roster = roster_in_force(state)
+    # An invented quorum rule can take a second to parse, and each new custodian would have to.
+    require_quorum(content, roster)
     unverified, certificate = read_certificate(content)
     plan, topic = certificate.plan, key_topic(certificate.plan.key_id)
     # A quorum of an earlier roster could invent an epoch, and a coordinator could keep a certificate for later.

@@ -26,8 +26,8 @@ from keyquorum_core.operators.bulletin import (
     peek_bulletin,
     verify_bulletin,
 )
-from keyquorum_core.operators.roster import ROSTER_TYPE_3, peek_roster
-from keyquorum_core.operators.succession import open_successor
+from keyquorum_core.operators.roster import ROSTER_TYPE_3, peek_roster, peek_roster_payload
+from keyquorum_core.operators.succession import open_successor, require_consent
 
 __all__ = [
     "MAX_CONTENT",
@@ -99,14 +99,17 @@ def _name_roster(content: bytes) -> Named:
 
 def _judge_roster(content: bytes, state: State) -> Effect:
     if state.roster is not None:
+        # An invented quorum rule can take a second to parse, and each new custodian would have to.
+        require_consent(content, state.roster)
         roster = open_successor(content, state.roster)
         return Effect(ROSTER, roster.digest, str(roster.version))
-    roster = peek_roster(content)
+    digest = hashlib.sha256(peek_roster_payload(content)).hexdigest()
     # Each custodian's own roster names this digest, so the first roster needs no signature.
-    if roster.digest != state.cluster_id:
+    if digest != state.cluster_id:
         raise RefusedError(
-            Reason.ROSTER, "this is not the cluster's first roster", expected=state.cluster_id, actual=roster.digest
+            Reason.ROSTER, "this is not the cluster's first roster", expected=state.cluster_id, actual=digest
         )
+    roster = peek_roster(content)
     return Effect(ROSTER, roster.digest, str(roster.version), {UPGRADED: ""} if roster.version > 1 else {})
 
 

@@ -15,7 +15,7 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from keyquorum_core.crypto.signing import PublicIdentity, set_apart
+from keyquorum_core.crypto.signing import PublicIdentity, peek_type, set_apart
 from keyquorum_core.deciding import decisions, is_deciding
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import (
@@ -37,6 +37,7 @@ __all__ = [
     "open_successor",
     "own_signatures",
     "read_successor",
+    "require_consent",
     "rosters_before",
     "signed_by",
 ]
@@ -56,6 +57,19 @@ def open_successor(envelope: bytes, current: Roster) -> Roster:
     new operators), ``SIGNATURE…``.
     """
     return _open(envelope, current).roster
+
+
+def require_consent(envelope: bytes, current: Roster) -> None:
+    """Checks that the operators' threshold or a deciding set of ``current`` has signed, without parsing the payload.
+
+    Only :func:`open_successor` says whether the roster follows. Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    payload_type = peek_type(envelope, "roster", _MAX_ENVELOPE)
+    members = {each.identity.fingerprint: each.identity for each in current.operators}
+    members |= {each.identity.fingerprint: each.identity for each in current.custodians}
+    signed, _ = set_apart(envelope, payload_type, members, "roster", _MAX_ENVELOPE)
+    custodians = [each.id for each in current.custodians if each.identity.fingerprint in signed]
+    if not is_deciding(current.quorum_of(), custodians):
+        _require_operators(current, signed, "the previous roster")
 
 
 def signed_by(envelope: bytes, current: Roster) -> tuple[str, ...]:

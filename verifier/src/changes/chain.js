@@ -3,13 +3,13 @@
 // A rule for one kind takes the change and the state. It checks signers and body, changes nothing, and returns
 // `marks`, the first of which is the change's own topic. It adds `free` if the change needs no predecessor, and
 // `timeless` if its last moment does not count.
-import { openSuccessor, rosterIn } from "../cluster/roster.js";
+import { needConsent, openSuccessor, rosterIn } from "../cluster/roster.js";
 import { fromHex, H, sha256 } from "../encoding/bytes.js";
 import { canonicalJson } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
 import { MiB, parseEnvelope, payloadType } from "../encoding/signatures.js";
 import { parseLeaf } from "../ledger/leaves.js";
-import { need, Refusal } from "../refusal.js";
+import { need, Refusal, TooComplex } from "../refusal.js";
 import { CLUSTER_RULES, document } from "./cluster.js";
 import { certificate, KEY_RULES } from "./keys.js";
 import { OWNER_RULES } from "./owners.js";
@@ -47,7 +47,7 @@ export class ChangeChain {
       this.state.roster = roster ?? this.state.roster;
       return { kind: leaf.kind, valid: true, name: marks[0].name, means: marks[0].means, digest, marks };
     } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
+      if (!(error instanceof Refusal) || error instanceof TooComplex) throw error;
       return { kind: leaf.kind, valid: false, reason: error.reason, why: error.message, marks: [] };
     }
   }
@@ -75,6 +75,8 @@ export class ChangeChain {
 
   #roster(envelope) {
     if (this.state.roster) {
+      // Otherwise anyone could stop this verifier with a rule that is too complex for it.
+      needConsent(envelope, this.state.roster);
       const roster = openSuccessor(envelope, this.state.roster);
       return { roster, marks: [mark("roster", "", null, roster.fields.version)] };
     }

@@ -85,9 +85,11 @@ function members(change, state) {
   const { marks } = document(change, state);
   const listed = Object.entries(change.body);
   if (!listed.every(([member, request]) => isMember(member) && is.digest(request))) return { marks };
-  for (const [member, request] of listed) {
-    const [role, name] = member.split(" ");
-    if (role !== "owner") continue;
+  // Several requests can have the name of the drills' owner. The highest digest that sets a mark counts.
+  for (const [member, request] of listed.toSorted(([, a], [, b]) => Number(a > b) - Number(a < b))) {
+    const [role, own] = member.split(" ");
+    if (role !== "owner" && role !== "coordinator") continue;
+    const name = role === "owner" ? own : "drill";
     const holder = state.get("renamed", name) ?? state.get("named", name);
     if (holder?.means !== request) marks.push(mark(holder ? "renamed" : "named", name, null, request));
   }

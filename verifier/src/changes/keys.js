@@ -158,7 +158,7 @@ function checkDelegatedNotice(state, body, owner, signer) {
   const allowed = delegation(state, body, owner);
   need(!allowed.keys.length || allowed.keys.includes(notice.key_id), "DELEGATION", "the delegate lacks this key");
   if (notice.change === "register") return;
-  checkStorer(state, allowed, signer, owner);
+  checkStorer(state, allowed, signer, owner, body.delegate);
   const unlimited = allowed.names.length === 0 && allowed.classifications.length === 0;
   need(notice.files.length > 0 || unlimited, "DELEGATION", "the delegate may not speak for all files");
 }
@@ -173,7 +173,8 @@ function slotMarks(state, { notice, delegate, signer }, owner, digest) {
   const releases = notice.change === "deregister";
   need(!releases || !delegate, "DELEGATION", "a delegate cannot release small ciphertexts");
   need(!releases || !signer, "UNKNOWN_OWNER", "an heir cannot release an earlier identity's small ciphertexts");
-  need(delegate || notice.number <= 1000 * (state.time + 300), "NOT_YET_VALID", "the notice's number is too high");
+  const seconds = Math.floor(notice.number / 1000);
+  need(delegate || seconds <= state.time + 300, "NOT_YET_VALID", "the notice's number is too high");
   const earlier = names.map((name) => state.get("releasing", name)?.digest).filter((each) => state.waits(each));
   const marks = earlier.map((each) => mark("waiting", each, null, "cancelled"));
   if (!releases) return [...marks, ...keptMarks(state, { notice, owner, delegate })];

@@ -10,11 +10,24 @@ const id = is.hex(16);
 const INHERITED = ["data-set", "service", "withdrawal", "data-notice"];
 const sentence = is.string(1, 200);
 
+const sealedToken = is.object({ custodian: is.custodianId, sealed: is.base64(1, 48 * KiB) });
+const delegateMembers = is.object(
+  { name: is.name, identity: is.identity },
+  { issuer: is.name, token: is.matching("[\\x00-\\x7f]{0,8192}"), sealed_tokens: is.list(sealedToken, 1, 64) },
+);
+
+/** Anyone can sign a registration as a delegate, so this must be exactly the form that custodians take. */
+function isDelegate(value) {
+  if (!delegateMembers(value)) return false;
+  const tokens = [value.token, value.sealed_tokens].filter(Boolean);
+  return tokens.length <= (value.issuer ? 1 : 0);
+}
+
 /** Checks the body, which has `shape` beside the members of every owner, and that its signer may act for the owner. */
 export function ownerOf(change, state, shape, { delegable = false, more = {} } = {}) {
   need(change.size <= MiB, "TOO_LARGE", "an owner's change is too large");
   const optional = { signer: is.identity, ...more };
-  if (delegable) optional.delegate = is.object({ name: is.name, identity: is.identity }, { issuer: is.text });
+  if (delegable) optional.delegate = isDelegate;
   const body = is.members("an owner's change", change.body, { owner: is.name, identity: is.identity, ...shape }, optional);
   need(!body.signer || !body.delegate, "MALFORMED", "a change names both an heir and a delegate");
   const owner = parseIdentity(body.identity);
@@ -39,7 +52,8 @@ export function delegation(state, body, owner) {
   return found;
 }
 
-export function checkStorer(state, allowed, signer, owner) {
+export function checkStorer(state, allowed, signer, owner, { issuer }) {
+  need(!issuer, "DELEGATION", "a workload may not store");
   need(allowed.fingerprint === signer.fingerprint, "DELEGATION", "the signer is not this delegate");
   need(state.time < allowed.not_after || state.get("undated", allowed.id, owner), "EXPIRED", "the delegation has ended");
   need(allowed.actions.includes("store"), "DELEGATION", "the delegate may not store");
@@ -70,7 +84,7 @@ function dataSet(change, state) {
   const before = state.get("data-set", topic, owner);
   if (body.delegate) {
     const allowed = delegation(state, body, owner);
-    checkStorer(state, allowed, signer, owner);
+    checkStorer(state, allowed, signer, owner, body.delegate);
     need(!allowed.names.length || allowed.names.includes(body.name), "DELEGATION", "the delegate lacks this name");
     const listed = before?.means === body.digest ? before.kept.grants : [];
     const repeats = added(listed, body.grants).length === 0 && added(body.grants, listed).length === 0;

@@ -1,7 +1,7 @@
 // Quorum rules, and the sets of custodians that can decide (derivation.md, roster.md).
 import { canonical } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
-import { need } from "../refusal.js";
+import { need, TooComplex } from "../refusal.js";
 
 const MAX_SETS = 200_000;
 const distinct = (items) => new Set(items).size;
@@ -78,7 +78,7 @@ export class Quorum {
     const found = [];
     let visited = 0;
     const visit = (set, next) => {
-      need(++visited <= MAX_SETS, "ROSTER", "the rule is too complex for this verifier");
+      if (++visited > MAX_SETS) throw new TooComplex("ROSTER", "the rule is too complex for this verifier");
       if (this.ids.every((id) => set.includes(id) || this.#meets([...set, id]))) found.push(set);
       for (let i = next; i < this.ids.length; i++) {
         const larger = [...set, this.ids[i]];

@@ -2,7 +2,7 @@
 import { sha256 } from "../encoding/bytes.js";
 import { canonical, canonicalJson, strictJson } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
-import { MiB, parseEnvelope, parseIdentity, payloadType, signers } from "../encoding/signatures.js";
+import { ed25519Verifies, MiB, parseEnvelope, parseIdentity, payloadType, signers } from "../encoding/signatures.js";
 import { parseKeys } from "../ledger/notes.js";
 import { need } from "../refusal.js";
 import { Quorum } from "./quorum.js";
@@ -93,6 +93,17 @@ function anyOf(...groups) {
 function among(group, fingerprints) {
   const names = new Map([...group].map(([name, identity]) => [identity.fingerprint, name]));
   return fingerprints.filter((each) => names.has(each)).map((each) => names.get(each));
+}
+
+/** Refuses unless the operators' threshold or a deciding set of `current` has signed. It does not parse the payload. */
+export function needConsent({ message, signatures }, current) {
+  const members = anyOf(current.operators, current.custodians);
+  const isKnown = (signature) => [...members.values()].some((each) => ed25519Verifies(each.ed25519, message, signature));
+  const theirs = signatures.flatMap((each, i) => (i % 2 === 0 && isKnown(each) ? signatures.slice(i, i + 2) : []));
+  const signed = signers({ message, signatures: theirs }, members, 0);
+  if (among(current.operators, signed).length >= current.fields.operator_threshold) return;
+  const custodians = among(current.custodians, signed);
+  need(current.quorum.decides(custodians), "SIGNATURE_MISSING", "neither operators nor a deciding set have signed");
 }
 
 /** Returns the roster in this parsed envelope, if it follows `current`. */
