@@ -350,7 +350,8 @@ def leave_lost_roster(path: Path, envelopes: Sequence[bytes], decided: str) -> R
         raise RefusedError(
             Reason.DIGEST,
             "the last roster does not have this SHA-256",
-            next_step="Get the roster and its SHA-256 from an operator, in a way that the coordinator does not control",
+            next_step="Get the roster and all 64 digits of its SHA-256 from an operator, in a way that the coordinator"
+            " does not control",
         )
     if decided in profile.earlier:
         raise RefusedError(Reason.STALE, "the profile has a successor of this roster", next_step="Name the newest one.")

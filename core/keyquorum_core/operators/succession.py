@@ -104,6 +104,9 @@ def read_successor(envelope: bytes, current: Roster) -> Roster:
     Raises :class:`MalformedError`, and :class:`RefusedError` (``ROSTER``) for another cluster, version or predecessor.
     """
     claimed = peek_roster(envelope)
+    next_step = "Install every version in between, in order."
+    if claimed.version == current.version and claimed.digest != current.digest:
+        next_step = 'Ask an operator. See "Two rosters of one version" in docs/guides/operator/rosters.md.'
     for what, expected, actual in (
         ("cluster", current.cluster, claimed.cluster),
         ("version", current.version + 1, claimed.version),
@@ -115,7 +118,7 @@ def read_successor(envelope: bytes, current: Roster) -> Roster:
                 f"the roster does not follow the known one: it has another {what}",
                 expected=expected,
                 actual=actual,
-                next_step="Install every version in between, in order.",
+                next_step=next_step,
             )
     # Dropping or changing the id would bring back the protocols of older releases, or another cluster's documents.
     if claimed.first_roster != current.cluster_id:

@@ -134,6 +134,14 @@ class Verdict(NamedTuple):
     end: str = ""
 
     @staticmethod
+    def of_absent(why: str) -> Verdict:
+        """From the reason why a custodian gives no verdicts."""
+        # This custodian runs, but its policy or roster is revoked.
+        if why.startswith(f"{Reason.REVOKED}:"):
+            return Verdict(why, "Operators replace the revoked document; see docs/guides/operator/revoke.md.")
+        return Verdict(why, _BRING_BACK)
+
+    @staticmethod
     def of_coordinator(refusal: str, ends: Iterable[CalendarEntry]) -> Verdict:
         """From the reason why the coordinator's policy admits nothing, and from the coordinator's own ends."""
         if refusal:
@@ -272,7 +280,7 @@ class Outlooks:
         outlooks = [None if name in given.absent else self._outlooks.get(name) for name in ids]
         saying = [{} if each is None else each.said for each in outlooks]
         silent = [
-            (None, Verdict(given.absent.get(name) or self._problems.get(name, "no statement"), _BRING_BACK))
+            (None, Verdict.of_absent(given.absent.get(name) or self._problems.get(name, "no statement")))
             if each is None
             else (None, _PENDING if each.pending else _UNREAD)
             for name, each in zip(ids, outlooks, strict=True)

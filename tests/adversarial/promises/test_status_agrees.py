@@ -23,7 +23,7 @@ from keyquorum_custodian.outlook.ends import ends
 from keyquorum_custodian.outlook.stored import read_stored
 from keyquorum_custodian.outlook.verdicts import Verdicts
 from keyquorum_protos.v1 import outlook_pb2 as pb
-from keyquorum_runtime.outlook.prospects import Outlook
+from keyquorum_runtime.outlook.prospects import Outlook, Verdict
 from keyquorum_runtime.outlook.subjects import split_handles
 from tests.support.fakes.fake_issuer import Issuer
 from tests.support.scenes.outlook import CLASSIFICATIONS, DAY, KEY, World
@@ -432,3 +432,8 @@ def test_vectors(vector):
     assert needs == pb.Needs(**vector["needs"]).SerializeToString()
     assert list(pb.Outlook.FromString(data).verdicts) == [said := pb.Verdict(**vector["verdict"])]
     assert (bool(verdict.refusal), verdict.intended, verdict.until) == (bool(said.reason), said.intended, said.until)
+
+
+def test_a_custodian_with_a_revoked_policy_is_not_called_missing():
+    assert "replace the revoked" in Verdict.of_absent("REVOKED: the operators revoked this policy: test").next_step
+    assert "Bring the missing" in Verdict.of_absent("no statement").next_step

@@ -91,6 +91,8 @@ def test_only_its_user_takes_a_profile_from_a_lost_roster_and_the_board_cannot_u
         assert follow(*arguments, "--json") != 0
         assert f'"reason": "{reason}' in capsys.readouterr().out
         assert left.pinned() == lost.digest
+    assert follow(true, olga, "--json") != 0
+    assert "Two rosters of one version" in capsys.readouterr().out
     assert [follow(true, olga, "--decided", true.digest) for _ in range(2)] == [0, 0]
     assert set(load_profile(profile).earlier) == {each.digest for each in s.board.register.chain}
     s.board.lie = lambda items: [*items, *(sign_roster(each, signers) for each in (lost, following(lost)))]

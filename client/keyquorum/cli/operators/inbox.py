@@ -306,5 +306,7 @@ def show_state(item: Item, outcomes: dict[str, Confirmation], *, unchanged: bool
             output.line(f"  The admins of {', '.join(names)} run: keyquorum-custodian review --dir DIR")
             if item.kind == "members":
                 output.line("  If nothing waits there, `keyquorum-custodian status` names the owners that it lacks.")
+            elif item.kind == "roster":
+                output.line("  They may only need some seconds. First ask again with `keyquorum sign --all`.")
     for each in item.refusals:
         output.detail(f"  REFUSED by {each}")
