@@ -63,6 +63,7 @@ from keyquorum_coordinator.drills.schedule import Schedule
 from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
 from keyquorum_coordinator.drills.service import DrillsService, kind_messages
 from keyquorum_coordinator.jobs.dispatching.quarantine import WorkerQuarantine
+from keyquorum_coordinator.jobs.missed_ends import mark_missed_ends
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import Releases
@@ -503,6 +504,8 @@ class CoordinatorServer:
     def _recovered(self, leaves: Iterable[bytes]) -> None:
         # In the background, because a slow custodian must not keep the ledger closed.
         self._tasks.append(asyncio.create_task(self.changes.contents.find_lost(leaves)))
+        if self.fanout.roster.cluster_id:
+            self._tasks.append(asyncio.create_task(mark_missed_ends(self.database, self.changes, int(self._clock()))))
 
     def _ceremony_ended(self, leaves_work: bool) -> None:
         # The caller's answer goes first. If the process ends meanwhile, the next start does this work.

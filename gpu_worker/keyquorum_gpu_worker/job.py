@@ -28,7 +28,7 @@ from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import ArtifactDigest
 from keyquorum_core.job.ranks import kind_of
-from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.roster import Roster, require_in_date
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.execution import Execution, head_start_for
 from keyquorum_gpu_worker.attempt.interim import Interim
@@ -327,6 +327,8 @@ class _Work:
             attempt_keys=self._meeting.take_keys if self._meeting else lambda keys: None,
             said=around.said,
         )
+        # The coordinator could delay the release until the roster has ended, and answer with its stolen keys.
+        require_in_date(roster, max(int(around.clock()), roster.issued_at))
         if parts is not None:
             self._data.same_keys.require(parts)
         return obtained

@@ -297,8 +297,7 @@ class Changes:
             if not envelope or (roster := peek_roster(envelope)).digest != present:
                 raise RefusedError(
                     Reason.ROSTER,
-                    "the custodians use a newer roster, and the coordinator does not send it",
-                    expected=present,
+                    "the custodians use a newer roster, and the coordinator does not send one that follows yours",
                     next_step="Get the newer rosters from an operator, and run `keyquorum roster follow`. If one has"
                     f" your profile's version, {self._profile.roster.version}, that needs `--decided`.",
                 )

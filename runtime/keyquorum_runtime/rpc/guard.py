@@ -36,6 +36,8 @@ ANY_ROLE = frozenset({"*"})
 ACTS_FOR_KEY = "keyquorum-for"
 """The metadata of a call that names the owner for which the caller acts."""
 _RECHECK_SECONDS = 1.0
+_SLOW_SECONDS = 1.0
+_AFTER_SLOW_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +94,10 @@ def _rights(peer: Peer) -> object:
     if (given := peer.delegation) is None:
         return None
     return peer.team, given.fingerprint, given.actions, given.keys, given.classifications, given.names
+
+
+def _call_again(why: str) -> UnavailableError:
+    return UnavailableError(Reason.UNAVAILABLE, why, next_step="Try again.", details={RETRY_AFTER: "1"})
 
 
 class Guard(grpc.aio.ServerInterceptor):
@@ -184,22 +190,22 @@ class Guard(grpc.aio.ServerInterceptor):
     def _repeated_check(self, method: str, context: Any) -> Callable[[], Awaitable[None]]:
         """A check that the caller of an open stream still has its certificate, its name and its delegation."""
         peer, rights = _certified(context), _rights(peer_of(context))
-        checked = time.monotonic()
+        due = time.monotonic() + _RECHECK_SECONDS
 
         async def check() -> None:
-            nonlocal checked
+            nonlocal due
             # This reads the database, which is too slow for each message.
-            if self._acting is not None and time.monotonic() - checked >= _RECHECK_SECONDS:
-                present = await self._acting(peer, _acts_for(context), method, is_open=True)
+            if self._acting is not None and (began := time.monotonic()) >= due:
+                try:
+                    present = await self._acting(peer, _acts_for(context), method, is_open=True)
+                except UnavailableError as error:
+                    raise _call_again(error.message) from None
                 # Only the service knows whether narrower rights still cover the call.
                 if _rights(present) != rights:
-                    raise UnavailableError(
-                        Reason.UNAVAILABLE,
-                        "the delegation has changed during this call",
-                        next_step="Try again.",
-                        details={RETRY_AFTER: "1"},
-                    )
-                checked = time.monotonic()
+                    raise _call_again("the delegation has changed during this call")
+                # A custodian that hangs makes each check slow, and could stall the stream for most of its time.
+                now = time.monotonic()
+                due = now + (_RECHECK_SECONDS if now - began < _SLOW_SECONDS else _AFTER_SLOW_SECONDS)
             self._admit(peer)
 
         return check

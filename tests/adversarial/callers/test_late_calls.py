@@ -6,6 +6,7 @@ import threading
 import time
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -13,7 +14,7 @@ from keyquorum_coordinator.api import delegates
 from keyquorum_coordinator.api.acting import Acting
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.changes.delegations import ACTIONS, RESULTS, Delegation
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.workloads import WORKLOAD
 from keyquorum_protos.v1 import coordinator_pb2 as jobs
 from keyquorum_protos.v1 import data_store_pb2 as pb
@@ -120,3 +121,14 @@ async def test_only_an_open_call_outlasts_a_workloads_token(running, team, monke
     assert (await Acting(known.heirs, listed)(*call, is_open=True)).delegation == ci
     with pytest.raises(RefusedError, match="token has expired"):
         await Acting(known.heirs, listed)(*call)
+
+
+async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(running, owner, alice, team, monkeypatch):
+    job = await submit(alice, owner)
+    held = running.caller("owner", "bob").jobs.Watch(jobs.WatchRequest(job_id=job), metadata=FOR_ALICE)
+    await held.read()
+    silent = AsyncMock(side_effect=UnavailableError(Reason.NO_QUORUM, "no quorum"))
+    monkeypatch.setattr(delegates.Delegates, "acting", silent)
+    await asyncio.sleep(0.1)
+    await alice.jobs.Cancel(jobs.CancelJobRequest(job_id=job))
+    assert (await refusal(held.read())).retry_after == 1

@@ -39,6 +39,7 @@ def test_new_dates_do_not_hide_the_return_of_a_revoked_policy(scene, monkeypatch
     stated(scene, monkeypatch)
     with scene.custodian("ch-1") as node:
         refused(Reason.REVOKED, node.gate.require_policy)
+    assert [each.digest for each in scene.inbox("quinn").items(everything=True) if each.revoked] == [last.digest]
     read = cosigned(scene, renewed(last))
     with scene.custodian("ch-1") as node:
         node.gate.require_policy()
@@ -107,3 +108,18 @@ def test_a_plan_adopts_no_twin_with_a_number_in_place_of_true():
     made = (Bulletin("demo", "inventory", 1, 1, 2, {"trusted": each}) for each in (True, True, 1))
     draft, same, twin = (Document.peek(sign_bulletin(each, ())) for each in made)
     assert [_serves_as(each, draft, 1) for each in (same, twin)] == [True, False]
+
+
+@pytest.mark.parametrize("scene", ["older"], indirect=True)
+def test_a_wider_bundle_is_shown_in_full_before_the_upgrade_too(scene):
+    simulated = {"classification": "medical", "to": policies.worker(development=True)}
+    last = scene.board.register.last(CUSTODIANS_POLICY).content
+    lax = {name: text.replace(RULE, "when { false }") for name, text in last.body["policies"].items()}
+    wide = replace(last, version=3, body=last.body | {"policies": lax})
+    post(scene, replace(wide, version=2, body=wide.body | {"custodians": ["is-1"]}), "olga", "per")
+    scene.deliver("ch-1")
+    assert not permits(scene, **simulated)
+    read = scene.client("quinn", "sign", post(scene, wide, "per").digest)
+    scene.deliver("ch-1")
+    assert permits(scene, **simulated)
+    assert "when { false }" in read

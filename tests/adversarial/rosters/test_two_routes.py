@@ -101,3 +101,17 @@ def test_only_its_user_takes_a_profile_from_a_lost_roster_and_the_board_cannot_u
     s.board.lie = lambda items: [*items, *(sign_roster(each, [olga]) for each in (true, following(true)))]
     catch_up(profile)
     assert left.pinned() == following(true).digest
+
+
+def test_an_operators_inbox_leaves_the_lost_roster_with_its_profile(left):
+    s, profile = left.scene, left.scene.root / "olga/profile.toml"
+    per, before = key_of(s, "per"), s.board.register.roster
+    lost, true = following(before), following(before, expires_at=before.expires_at + 1)
+    s.board.lie = lambda items: [*items, sign_roster(lost, [per])]
+    catch_up(profile)
+    assert load_profile(profile).roster == lost
+    (given := s.root / "given.json").write_bytes(sign_roster(true, [per]))
+    assert run(["roster", "follow", str(given), "--profile", str(profile), "--decided", true.digest]) == 0
+    assert s.inbox("olga").view().register.roster.digest == true.digest
+    s.board.lie = lambda items: [*items, *(sign_roster(each, [per]) for each in (lost, following(lost)))]
+    assert s.inbox("olga").view().register.roster.digest == true.digest

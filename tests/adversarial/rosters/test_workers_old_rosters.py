@@ -21,6 +21,7 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import Card
 from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_gpu_worker import job as job_module
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.guest.folder import make_folder
 from keyquorum_gpu_worker.guest.volume import Volume
@@ -137,3 +138,20 @@ def test_a_host_cannot_boot_a_new_image_with_a_roster_from_before_it_was_bound(w
     make_folder(worker / "new", worker / "measured", Volume.parse(binding.make_volume(worker)), int(time.time()))
     with pytest.raises(RefusedError, match="older"):
         make_folder(worker / "old", worker / "measured", old, int(time.time()))
+
+
+async def test_a_job_takes_no_first_lease_after_the_end_of_its_roster(thief, member, monkeypatch):
+    obtain = job_module.obtain_key
+
+    async def delayed(link, documents, roster, *more, **named):
+        obtained = await obtain(link, documents, roster, *more, **named)
+        object.__setattr__(roster, "expires_at", roster.issued_at + 1)
+        return obtained
+
+    monkeypatch.setattr(job_module, "obtain_key", delayed)
+    job = thief.submit({"main.py": b""})
+    claimed = await member.claim(job.id)
+    member._rosters.current = replace(member.roster)  # parsed rosters are shared
+    await member._do(claimed)
+    assert "roster" in job.error.message
+    assert job.error.reason == "EXPIRED"

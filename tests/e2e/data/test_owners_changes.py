@@ -1,6 +1,7 @@
 """An owner's names, grants and services on a real cluster, while the coordinator's database lies or is lost."""
 
 import logging
+import shutil
 import sqlite3
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -124,3 +125,25 @@ def test_commands_say_who_is_missing_and_custodians_catch_up(running, client, tm
         return True
 
     eventually(revoked, "every custodian has read the revocation", 90)
+
+
+def test_a_restored_coordinator_lists_what_was_ended_after_its_backup(running, client, tmp_path):
+    pushed(running, client, tmp_path, "restored")
+    grants = [client.grant_create("restored", to="alice", until="1h", regions=[each]) for each in ("CH", "DE")]
+    names = "ends-later", "goes-on"
+    for name in names:
+        client.service_create(describe(tmp_path / name, name), key=running.key, until="1h")
+    coordinator, folder = running.cluster.coordinator, running.layout.coordinator
+    coordinator.stop()
+    backup = shutil.copytree(folder, tmp_path / "backup")
+    running.cluster.start([coordinator])
+    eventually(lambda: all(each.serving for each in client.status().custodians), "all are connected", 60)
+    client.grant_revoke(grants[0].id)
+    client.service_revoke(names[0])
+    coordinator.stop()
+    shutil.rmtree(folder)
+    shutil.move(backup, folder)
+    running.cluster.start([coordinator])
+    query = "SELECT name FROM services WHERE revoked AND name IN (?, ?)"
+    eventually(lambda: sql(running, query, *names) == [names[:1]], "the service's end is known", 90)
+    assert states(client, "restored") == {grants[0].id: "revoked", grants[1].id: "active"}

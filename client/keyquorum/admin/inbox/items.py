@@ -46,6 +46,8 @@ class Item:
     """The owners whose names this list of members gives to other keys. The operator must type their words."""
     consequences: tuple[Consequence, ...] = ()
     """What it would do to the keys, data, grants, services and jobs that exist, if it still needs signatures."""
+    revoked: bool = False
+    """Whether it is a policy or roster that a known list of revocations names."""
 
     @property
     def showable(self) -> bool:
@@ -265,15 +267,23 @@ class OperatorView:
         before = self._predecessor(document) or self.base(document.slot)
         if document.kind not in REVOCABLE or before is None or before.digest == document.digest:
             return []
-        if before.digest not in self._revoked:  # a long list is read once, not for each proposal
-            lists = (self.in_ledger or {}).get(REVOCATIONS.name), self.register.last(REVOCATIONS.name)
-            self._revoked[before.digest] = revoked_notes(before, lists)
-        if notes := self._revoked[before.digest]:
+        if notes := self._notes_on(before):
             return notes
         # The coordinator could invent an outage, and hide the list on its board.
         if self.in_ledger is None and self.register.roster and self.register.roster.cluster_id:
             return [f"  No quorum of custodians answers, so {before.title} could be revoked."]
         return []
+
+    def is_revoked(self, document: Document) -> bool:
+        """Whether it is the present policy or roster, and a known list of revocations names it."""
+        present = self.base(document.slot) if document.kind in REVOCABLE else None
+        return present is not None and present.digest == document.digest and bool(self._notes_on(document))
+
+    def _notes_on(self, document: Document) -> list[str]:
+        if document.digest not in self._revoked:  # a long list is read once, not for each proposal
+            lists = (self.in_ledger or {}).get(REVOCATIONS.name), self.register.last(REVOCATIONS.name)
+            self._revoked[document.digest] = revoked_notes(document, lists)
+        return self._revoked[document.digest]
 
     def _newly_bound(self, before: Document, bundle: Document) -> list[str]:
         """The present or former custodians that a policy bundle names, and its predecessor does not."""
@@ -283,7 +293,7 @@ class OperatorView:
         return sorted(name for name in known if _binds(bundle, name) and not _binds(before, name))
 
     def _differences(self, document: Document) -> tuple[str, ...]:
-        register, last = self.register, self.base(document.slot)
+        last = self.base(document.slot)
         if self.needs_successor(document):
             note = "  The board takes no more signatures for it. `keyquorum cluster apply` makes its successor."
             return (note, *self._in_full(document))
@@ -291,7 +301,7 @@ class OperatorView:
         if last and last.digest == document.digest:
             return self._in_full(document)
         if not document.cluster_id:
-            return differences(last, document, register)
+            return self._compared(last, document) if last else differences(None, document, self.register)
         # Only the named predecessor is safe to compare with: against any other one, a rollback could look like nothing.
         before = self._predecessor(document)
         notes = []
@@ -303,13 +313,16 @@ class OperatorView:
             notes.append("  It names no predecessor. So it is shown in full.")
         notes += self._cancels_complete(document.slot, document.replaces, document.digest)
         notes += self._cancels_own(document)
-        # A custodian uses the newest bundle that names it. One more name could replace all of its rules.
-        others = ", ".join(self._newly_bound(before, document)) if before else ""
-        if others:
-            notes.append(f"! It replaces ALL rules of {others}, which its predecessor omits. So it is shown in full.")
-        if before is None or others:
+        if before is None:
             return (*notes, *self._in_full(document))
-        return (*notes, *differences(before, document, register))
+        return (*notes, *self._compared(before, document))
+
+    def _compared(self, before: Document, document: Document) -> tuple[str, ...]:
+        # A custodian uses the newest bundle that names it. One more name could replace all of its rules.
+        if others := ", ".join(self._newly_bound(before, document)):
+            note = f"! It replaces ALL rules of {others}, which its predecessor omits. So it is shown in full."
+            return (note, *self._in_full(document))
+        return differences(before, document, self.register)
 
     def _cancels_complete(self, slot: str, replaces: str, digest: str = "") -> Iterator[str]:
         """A note if a change with this predecessor makes the board's newest complete version void."""
@@ -416,9 +429,8 @@ class OperatorView:
         names = tuple(dict.fromkeys(name for each in rosters for name in document.signed_by(each)))
         refusals = self._refusals(document.digest)
         owners = tuple(self.new_owners(document))
-        return Item(
-            document.digest, document.kind, document.title, changes, state, names, missing, refusals, words_of=owners
-        )
+        facts = document.digest, document.kind, document.title, changes, state, names, missing, refusals
+        return Item(*facts, words_of=owners, revoked=self.is_revoked(document))
 
     def _decision(self, document: Document) -> State:
         signers = {name for each in self.register.deciding(document) for name in document.signed_by(each)}

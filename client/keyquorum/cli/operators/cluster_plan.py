@@ -224,6 +224,8 @@ def _unchanged(
     changing = {each.slot for each in planned}
     slots = {"roster", *view.in_ledger} - changing
     compared = {each.digest: each for slot in sorted(slots) if (each := view.base(slot))}
+    for each in filter(view.is_revoked, compared.values()):
+        output.note(f"WARNING: a list of revocations names {each.title}, and this plan does not replace it.")
     # A stale quorum could also hide the first document of a kind.
     outcomes = inbox.outcomes(compared, absent=sorted(SLOTS.keys() - slots - changing))
     titles: dict[str, list[str]] = {}  # one absent custodian affects all documents in the same way

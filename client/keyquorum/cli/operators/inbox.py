@@ -308,5 +308,7 @@ def show_state(item: Item, outcomes: dict[str, Confirmation], *, unchanged: bool
                 output.line("  If nothing waits there, `keyquorum-custodian status` names the owners that it lacks.")
             elif item.kind == "roster":
                 output.line("  They may only need some seconds. First ask again with `keyquorum sign --all`.")
+    if item.revoked:
+        output.line("  But a list of revocations names it. Check `keyquorum revoke list`, and replace it.")
     for each in item.refusals:
         output.detail(f"  REFUSED by {each}")
