@@ -34,9 +34,9 @@ TEAM = owned(Delegations(**OF_ALICE, delegations=(MEMBER,)))
 AS_BOB = {"name": "bob", "identity": b64(BOB.to_bytes())}
 
 
-def both(verifier, *contents):
-    """The marks by the custodians' rules and by the verifier. A malformed content gets the topic of a notice."""
-    ledger, other = Ledger(), leaf_for(notice(0), any_leaf(b""))
+def both(verifier, *contents, like=None):
+    """The marks by the custodians' rules and by the verifier. A malformed content gets the topic of ``like``."""
+    ledger, other = Ledger(), leaf_for(like or notice(0), any_leaf(b""))
     entries = [(leaf_for(each, other), each) for each in (BEGINNING, *contents)]
     given = [FIRST.digest, [[b64(leaf.to_bytes()), b64(content)] for leaf, content in entries]]
     return [ledger.enter(*each)[1] for each in entries], node(verifier, READER, given)
@@ -85,4 +85,13 @@ def test_a_member_that_names_an_issuer_stores_nothing(verifier):
 def test_the_coordinator_is_the_owner_of_the_drills(verifier):
     members = change("members", {"coordinator a": "bb" * 32, "coordinator b": "aa" * 32}, "ann")
     python, javascript = both(verifier, members)
+    assert javascript == python
+
+
+@pytest.mark.parametrize("values", [1 << 19, (1 << 19) + 1])
+def test_both_count_the_values_of_a_change_alike(verifier, values):
+    small = change("handover", {"a": [0], "b": "text"}, "ann")
+    more = values - sum(map(dumps(payload_of(small)).count, b"[{,"))
+    python, javascript = both(verifier, edited(small, "body", {"a": [0] * (1 + more), "b": '",[{'}, "ann"), like=small)
+    assert bool(python[-1]) == (values == 1 << 19)
     assert javascript == python

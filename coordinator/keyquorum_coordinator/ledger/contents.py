@@ -30,8 +30,8 @@ from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import Roster, peek_roster
-from keyquorum_core.operators.succession import open_successor
+from keyquorum_core.operators.roster import Roster, peek_previous, peek_roster
+from keyquorum_core.operators.succession import open_successor, require_consent
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
@@ -71,7 +71,7 @@ class Contents:
         self._offered: dict[str, tuple[int, int]] = {}
         """For each custodian: a day, and the bytes that it has offered or reported on that day."""
         self._repeats: dict[str, int] = {}
-        """For each custodian: the repeated leaves in its report that have counted for its quota."""
+        """For each custodian: the bytes of repeated contents in its report that have counted for its quota."""
         self._previous: dict[str, str] = {}
         """For the digest of each stored roster: that of the one before it."""
         self._follows: dict[str, bool] = {}
@@ -118,11 +118,15 @@ class Contents:
         # It could also name any owner, and so use up that owner's quota for withdrawals.
         await self.keep(content, limited=False)
 
-    def count_repeats(self, custodian: str, total: int) -> None:
-        """Count the leaves of a report that repeat a content, once for all attempts. Raises ``QUOTA``."""
-        while (counted := self._repeats.get(custodian, 0)) < total:
-            self._charge(custodian, _LEAST)
-            self._repeats[custodian] = counted + 1
+    def count_repeat(self, custodian: str, before: int, size: int) -> int:
+        """Count a leaf that repeats a content of this ``size``, after ``before`` bytes of repeats in its report. It
+        counts once for all attempts. Returns the new sum. Raises ``QUOTA``."""
+        # Each custodian judges the whole content again.
+        total = before + max(size, _LEAST)
+        if (counted := self._repeats.get(custodian, 0)) < total:
+            self._charge(custodian, total - counted)
+            self._repeats[custodian] = total
+        return total
 
     def _charge(self, custodian: str, size: int) -> None:
         today = int(self._clock()) // 86400
@@ -188,8 +192,8 @@ class Contents:
     async def _claiming_to_follow(self, before: Roster) -> list[str]:
         query = select(ChangeRow.digest).where(ChangeRow.kind == ROSTER.kind).distinct()
         for digest in await self._database.read(lambda session: list(session.scalars(query))):
-            if digest not in self._previous and (roster := await self.roster(digest)) is not None:
-                self._previous[digest] = roster.previous
+            if digest not in self._previous and (envelope := await self._any_copy(digest)) is not None:
+                self._previous[digest] = await self._database.call(peek_previous, envelope)
         return [digest for digest, previous in self._previous.items() if previous == before.digest]
 
     async def _copy_to_serve(self, digest: str, before: Roster | None) -> bytes | None:
@@ -207,9 +211,12 @@ class Contents:
 
     async def roster(self, digest: str) -> Roster | None:
         """The stored roster with this digest. Its signatures are NOT VERIFIED."""
-        query = select(ChangeRow.content).where(ChangeRow.digest == digest, ChangeRow.kind == ROSTER.kind).limit(1)
-        envelope = await self._database.read(lambda session: session.scalar(query))
+        envelope = await self._any_copy(digest)
         return None if envelope is None else await self._database.call(peek_roster, envelope)
+
+    async def _any_copy(self, digest: str) -> bytes | None:
+        query = select(ChangeRow.content).where(ChangeRow.digest == digest, ChangeRow.kind == ROSTER.kind).limit(1)
+        return await self._database.read(lambda session: session.scalar(query))
 
     async def copies_of_roster(self, digest: str) -> AsyncIterator[bytes]:
         """The stored envelopes of one roster, the largest first. Their signatures are NOT VERIFIED.
@@ -298,6 +305,7 @@ class Contents:
 def follows(envelope: bytes, before: Roster) -> bool:
     """Whether this roster is the valid successor of ``before``."""
     try:
+        require_consent(envelope, before)  # an invented quorum rule can take a second to parse
         open_successor(envelope, before)
     except KeyquorumError:
         return False

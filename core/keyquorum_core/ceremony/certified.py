@@ -13,7 +13,7 @@ from typing import Final
 from keyquorum_core.ceremony.checks import check_signed
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.crypto.signing import Unverified
-from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
 
@@ -21,6 +21,7 @@ __all__ = [
     "open_certificate",
     "open_certificate_of",
     "peek_certificate",
+    "peek_plan",
     "read_certificate",
     "require_quorum",
     "verify_certificate",
@@ -57,12 +58,18 @@ def open_certificate_of(envelope: bytes, roster_of: Callable[[str], Roster]) -> 
     return certificate
 
 
+def peek_plan(envelope: bytes) -> tuple[bytes, Fields]:
+    """A certificate's payload and the members of its plan, NOT VERIFIED. Raises :class:`MalformedError`."""
+    payload = Unverified(envelope, CERTIFICATE_TYPE, _WHAT, MAX_CERTIFICATE).payload
+    require_few_values(payload, _WHAT)
+    return payload, Fields(loads(payload, _WHAT, max_bytes=MAX_CERTIFICATE), _WHAT).object("plan")
+
+
 def require_quorum(envelope: bytes, roster: Roster) -> None:
     """Checks that a certificate names this roster's committee and rule, without evaluating the rule that it names.
 
     Raises :class:`MalformedError`, and :class:`RefusedError` (``CEREMONY``)."""
-    payload = Unverified(envelope, CERTIFICATE_TYPE, _WHAT, MAX_CERTIFICATE).payload
-    plan = Fields(loads(payload, _WHAT, max_bytes=MAX_CERTIFICATE), _WHAT).object("plan")
+    _, plan = peek_plan(envelope)
     committee = [{"id": each.id, "jurisdiction": each.jurisdiction} for each in roster.custodians]
     if plan.raw("custodians") != committee:
         raise RefusedError(Reason.CEREMONY, "the epoch certificate is for another committee")

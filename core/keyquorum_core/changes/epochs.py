@@ -6,10 +6,11 @@ epoch share another topic, so the ledger puts them in one order. Rules: docs/spe
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final
 
-from keyquorum_core.ceremony.certified import peek_certificate, read_certificate, require_quorum, verify_certificate
+from keyquorum_core.ceremony.certified import peek_plan, read_certificate, require_quorum, verify_certificate
 from keyquorum_core.ceremony.checks import check_present
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME
@@ -27,7 +28,7 @@ from keyquorum_core.encoding.members import (
     text,
     write_members,
 )
-from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.encoding.names import KEY_ID, MAX_INTEGER, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.legacy.epoch_lists import old_key
@@ -94,8 +95,11 @@ class Span:
 
 def name_certificate(content: bytes) -> tuple[Topic, str]:
     """The topic and digest of a certificate, NOT VERIFIED. Raises :class:`MalformedError`."""
-    certificate = peek_certificate(content)
-    return key_topic(certificate.plan.key_id), certificate.digest
+    # A custodian can offer thousands, each with an invented quorum rule that takes a second to parse.
+    payload, plan = peek_plan(content)
+    key_id = plan.text("key_id", max_length=256)
+    check(KEY_ID, key_id, "key id")
+    return key_topic(key_id), hashlib.sha256(payload).hexdigest()
 
 
 def judge_certificate(content: bytes, state: State) -> Effect:

@@ -89,7 +89,8 @@ class OwnerValue:
     @classmethod
     def of(cls, content: bytes) -> Self:
         """The value of a change that is known to be valid."""
-        return cast(Self, _value_of(cls.KIND, cls.read, content))
+        cached = _value_of if len(content) <= _SMALL else _large_value_of
+        return cast(Self, cached(cls.KIND, cls.read, content))
 
     def effect(self, change: Bulletin, state: State) -> Effect:
         """Raises :class:`RefusedError` if the change is void."""
@@ -106,9 +107,13 @@ class OwnerValue:
         return set()
 
 
-@lru_cache(maxsize=64)
-def _value_of(kind: str, read: Callable[[Bulletin], OwnerValue], content: bytes) -> OwnerValue:
+def _read_value(kind: str, read: Callable[[Bulletin], OwnerValue], content: bytes) -> OwnerValue:
     change = peek_bulletin(content)
     if change.kind != kind:
         raise MalformedError(Reason.BULLETIN, "the change has another kind", expected=kind, actual=change.kind)
     return read(change)
+
+
+_SMALL = 128 << 10
+_value_of = lru_cache(maxsize=64)(_read_value)
+_large_value_of = lru_cache(maxsize=8)(_read_value)  # a stranger's list of delegations can take 7 MB

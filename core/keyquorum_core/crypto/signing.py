@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey, M
 
 from keyquorum_core.crypto.own_signatures import is_own, remember
 from keyquorum_core.encoding.members import Kind
-from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.encoding.transcript import H, transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
@@ -53,6 +53,7 @@ ML_DSA_CONTEXT: Final = b"keyquorum/v1"
 PUBLIC_IDENTITY_SIZE: Final = 32 + 1952
 MAX_ENVELOPE: Final = 1 << 20
 MAX_SIGNERS: Final = 64
+_MAX_VALUES: Final = 16 * MAX_SIGNERS  # each signer needs 6
 _KEPT_BYTES: Final = 1 << 16
 
 _Signatures: TypeAlias = tuple[tuple[str, bytes], ...]
@@ -313,6 +314,8 @@ def _parse_once(envelope: bytes) -> _Parsed | None:
 
 
 def _document(envelope: bytes, name: str, max_bytes: int) -> object:
+    if _KEPT_BYTES < len(envelope) <= max_bytes:
+        require_few_values(envelope, name, _MAX_VALUES)
     return loads(envelope, name, max_bytes=max_bytes, max_depth=4)
 
 

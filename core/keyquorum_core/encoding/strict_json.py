@@ -17,13 +17,15 @@ from typing import Any, NoReturn
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Fields", "canonical", "compact", "is_canonical_base64", "loads"]
+__all__ = ["Fields", "canonical", "compact", "is_canonical_base64", "loads", "require_few_values"]
 
 # The last quote is optional. Otherwise a string without an end is searched again from each quote in it, for hours.
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"?', re.DOTALL)
 _HEX = re.compile(r"[0-9a-f]*")
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f]")
 _BRACKET = re.compile(rb"[\[\]{}]")
+_STRING_OR_VALUE = re.compile(_STRING.pattern + rb"|([\[{,])", re.DOTALL)
+_MAX_VALUES = 1 << 19
 _SPLIT_BYTES = 1 << 18
 _HARMLESS_BYTES = 1 << 16
 _MAX_INTEGER = 2**53 - 1  # the range of exact integers in I-JSON, which RFC 8785 §3.2.2.3 requires
@@ -52,6 +54,20 @@ def loads(data: bytes, what: str, *, max_bytes: int = 1 << 20, max_depth: int = 
     except (ValueError, RecursionError) as error:
         raise MalformedError(Reason.MALFORMED, f"{what} is not JSON", actual=type(error).__name__) from None
     return parsed
+
+
+def require_few_values(data: bytes, what: str, limit: int = _MAX_VALUES) -> None:
+    """Raises :class:`MalformedError` if JSON has more than ``limit`` commas and opening brackets outside of strings.
+
+    Call it before :func:`loads`: an empty list has 2 bytes, and takes 40 times as much memory."""
+    if len(data) <= limit or sum(map(data.count, b'[{,"')) <= limit:
+        return
+    values = 0
+    for tokens, found in enumerate(_STRING_OR_VALUE.finditer(data)):
+        values += found.lastindex or 0
+        # In valid JSON, at most a name and a text follow each of them.
+        if values > limit or tokens > 3 * limit:
+            raise MalformedError(Reason.MALFORMED, f"{what} has too many values", expected=f"at most {limit}")
 
 
 def compact(data: bytes, max_bytes: int) -> bytes:

@@ -30,7 +30,7 @@ from keyquorum_core.encoding.members import (
     write_members,
 )
 from keyquorum_core.encoding.names import within
-from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import between, moment
 
@@ -164,7 +164,7 @@ def sign_bulletin(bulletin: Bulletin, operators: Iterable[Identity]) -> bytes:
 
     Raises :class:`MalformedError` if readers would not accept the bulletin."""
     payload = bulletin.payload()
-    Bulletin.parse(payload)
+    _labelled(payload, bulletin.payload_type)
     return sign_many(operators, bulletin.payload_type, payload)
 
 
@@ -174,6 +174,9 @@ def _label(envelope: bytes) -> str:
 
 
 def _labelled(payload: bytes, label: str, signers: tuple[str, ...] = ()) -> Bulletin:
+    # Anyone can get a change into the ledger, and each new custodian must parse it.
+    if label == CHANGE_TYPE:
+        require_few_values(payload, "the change")
     bulletin = Bulletin.parse(payload, signers)
     if bulletin.payload_type != label:
         raise MalformedError(Reason.MALFORMED, "the bulletin has the members of another type", actual=label)

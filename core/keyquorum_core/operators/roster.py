@@ -45,7 +45,7 @@ from keyquorum_core.encoding.members import (
     write_members,
 )
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
-from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.ledger.log_trust import LogTrust
@@ -85,6 +85,7 @@ __all__ = [
     "open_signed_roster",
     "operators_file",
     "parse_operators",
+    "peek_previous",
     "peek_roster",
     "peek_roster_payload",
     "require_in_date",
@@ -308,6 +309,7 @@ class Roster:
 
     @staticmethod
     def _parse(payload: bytes) -> Roster:
+        require_few_values(payload, "roster")
         fields = Fields(loads(payload, "roster", max_bytes=MAX_ROSTER, max_depth=24), "roster")
         if ("witnesses" in fields) != ("witnesses_needed" in fields):
             raise MalformedError(Reason.MALFORMED, "a roster must have both witnesses and witnesses_needed, or neither")
@@ -388,6 +390,13 @@ def _parse(payload: bytes, payload_type: str) -> Roster:
 def peek_roster_payload(envelope: bytes, what: str = "roster") -> bytes:
     """The payload of a roster of any type, NOT VERIFIED. Raises :class:`MalformedError`."""
     return _read(envelope, what)[0].payload
+
+
+def peek_previous(envelope: bytes) -> str:
+    """The digest of the roster that this one claims to follow. It does not evaluate the quorum rule. Raises
+    :class:`MalformedError`."""
+    fields = Fields(loads(peek_roster_payload(envelope), "roster", max_bytes=MAX_ROSTER), "roster")
+    return str(fields.raw("previous")) if "previous" in fields else ""
 
 
 def peek_roster(envelope: bytes, what: str = "roster") -> Roster:

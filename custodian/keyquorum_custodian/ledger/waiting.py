@@ -6,6 +6,7 @@ the whole period again.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -26,6 +27,8 @@ __all__ = ["WaitingPeriods"]
 _SINCE: Final = "waiting-since/"
 """In the table ``meta``, before a change's digest."""
 _OFFERED: Final = 16
+_UNVOUCHED: Final = 32
+"""The most changes in memory for whose names this custodian has not vouched. Anyone can make them."""
 _WARNED: Final = 4
 
 
@@ -44,6 +47,8 @@ class WaitingPeriods:
         self._seen = 0
         self._open: dict[str, Bulletin] = {}
         """The decided changes that wait, by digest."""
+        self._queued: deque[str] = deque()
+        """The digests of those for which there is no room. They take turns."""
         self._objections: dict[str, str] = {}
         self._signed: dict[str, bytes] = {}
         self.to_begin: dict[str, Callable[[Bulletin], None]] = {}
@@ -60,20 +65,44 @@ class WaitingPeriods:
     def follow(self) -> None:
         """Begin the periods of newly decided changes, and forget those that no longer wait. Raises ``STORAGE``."""
         changes = self._changes
+        for digest in tuple(self._open):
+            self._examine(digest)
         for _, change in changes.valid(WAITING_KINDS, self._seen):
             # In a fork, the coordinator could hide the change from the public while its period passes.
             if change.index >= changes.decided_size:  # check
                 break
             if self._waits(change.digest):
-                self._open[change.digest] = peek_bulletin(change.content)
+                self._examine(change.digest)
+                self._make_room()
+            self._seen = change.index + 1
         self._seen = max(self._seen, changes.decided_size)
-        for digest, document in tuple(self._open.items()):
-            if not self._waits(digest):
-                self._forget(digest)
-            elif self._since(digest) is None and self._passes(self.to_begin, document):
-                with self._keystore.transaction():
-                    self._keystore.put_meta(_SINCE + digest, self._time.now().to_bytes(8, "big"))
         self.check_counts()
+
+    def _examine(self, digest: str) -> None:
+        if not self._waits(digest):
+            self._forget(digest)
+            return
+        if digest not in self._open:
+            self._open[digest] = peek_bulletin(self._changes.content(digest))
+        if self._since(digest) is None and self._passes(self.to_begin, self._open[digest]):
+            with self._keystore.transaction():
+                self._keystore.put_meta(_SINCE + digest, self._time.now().to_bytes(8, "big"))
+
+    def _make_room(self) -> None:
+        # A stranger's transfer never stops waiting. Thousands would slow the reading of every later change.
+        unvouched = [digest for digest in self._open if not self._is_vouched(digest)]
+        for digest in unvouched[:-_UNVOUCHED]:
+            self._unload(digest)
+            self._queued.append(digest)
+
+    def _is_vouched(self, digest: str) -> bool:
+        return self._open[digest].kind in self.to_begin and self._since(digest) is not None
+
+    def _take_turns(self) -> None:
+        for _ in range(min(_OFFERED, len(self._queued))):
+            self._examine(self._queued[0])
+            self._queued.popleft()
+        self._make_room()
 
     def check_counts(self) -> None:
         """Forget the counts that have become void. Raises ``STORAGE``."""
@@ -94,6 +123,7 @@ class WaitingPeriods:
 
     def offers(self) -> list[bytes]:
         """This custodian's word for each period that it has counted to its end. Raises ``STORAGE``."""
+        self._take_turns()
         self.follow()
         roster, identity, now = self._changes.roster, self._keystore.identity, self._time.now()
         due = [digest for digest, end in self.ends(self._open).items() if 0 < end <= now]
@@ -133,7 +163,8 @@ class WaitingPeriods:
             what, why = self._in_words(self._open[digest]), self._objections.get(digest)
             when = f"this custodian does not agree: {why}" if why or not end else f"it can take effect on {moment(end)}"
             found.append(f"WAITING: {what}; {when}")
-        return found if len(found) <= _WARNED else [*found[:_WARNED], f"WAITING: {len(found) - _WARNED} more changes"]
+        more = len(found[_WARNED:]) + len(self._queued)
+        return [*found[:_WARNED], f"WAITING: {more} more changes"] if more else found
 
     def due(self, most: int) -> list[tuple[int, str, str]]:
         """Periods that it counts, each with its end, and the kind and the words of its change."""
@@ -183,6 +214,9 @@ class WaitingPeriods:
     def _forget(self, digest: str) -> None:
         with self._keystore.transaction(durable=False):
             self._keystore.change("DELETE FROM meta WHERE name = ?", _SINCE + digest)
-        del self._open[digest]
+        self._unload(digest)
+
+    def _unload(self, digest: str) -> None:
+        self._open.pop(digest, None)
         self._objections.pop(digest, None)
         self._signed.pop(digest, None)

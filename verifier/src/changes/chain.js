@@ -5,7 +5,7 @@
 // `timeless` if its last moment does not count.
 import { needConsent, openSuccessor, rosterIn } from "../cluster/roster.js";
 import { fromHex, H, sha256 } from "../encoding/bytes.js";
-import { canonicalJson } from "../encoding/json.js";
+import { canonicalJson, countValues } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
 import { MiB, parseEnvelope, payloadType } from "../encoding/signatures.js";
 import { parseLeaf } from "../ledger/leaves.js";
@@ -95,6 +95,7 @@ export class ChangeChain {
     };
     const optional = { replaces: is.digest, last_moment: is.positive };
     const fields = is.members("a change", canonicalJson(envelope.payload, 8 * MiB), required, optional);
+    need(countValues(envelope.payload) <= 2 ** 19, "MALFORMED", "the change has too many values");
     need(fields.issued_at < fields.expires_at, "MALFORMED", "the change ends before it begins");
     // The same people may sign in two clusters of one name.
     need(fields.cluster_id === this.#clusterId, "BULLETIN", "the change is of another cluster");

@@ -25,6 +25,18 @@ function endOfString(text, start) {
   return at + 1;
 }
 
+/** The commas and opening brackets outside of strings. The bytes are known to be JSON. */
+export function countValues(bytes) {
+  const text = utf8(bytes);
+  const tokens = /["[{,]/g;
+  let count = 0;
+  for (let found; (found = tokens.exec(text)); ) {
+    if (found[0] === '"') tokens.lastIndex = endOfString(text, found.index);
+    else count++;
+  }
+  return count;
+}
+
 /** Finds what JSON.parse hides. The text is known to be JSON. */
 function checkTokens(text) {
   const open = [];

@@ -112,7 +112,7 @@ class _Reading:
         self._contents = contents
         self._leaves: list[bytes] = []
         self._decided = 0
-        self._seen: set[str] = set()
+        self._sizes: dict[str, int] = {}
         self._repeats = 0
 
     @property
@@ -136,16 +136,18 @@ class _Reading:
             change, limited = Change.recognise(leaf), (place, leaf) not in shared
             if change is None:
                 return False
-            is_new = change.content_sha256 not in self._seen
+            is_new = change.content_sha256 not in self._sizes
             # A liar could repeat one stored content endlessly.
             if limited and not is_new:
-                self._repeats += 1
-                self._contents.count_repeats(self._link.id, self._repeats)
+                size = self._sizes[change.content_sha256]
+                self._repeats = self._contents.count_repeat(self._link.id, self._repeats, size)
             named_by = self._link.id if limited else ""
-            # It could stop all reading at a missing content.
-            if is_new and await self._contents.find(change.content_sha256, of_leaf=True, named_by=named_by) is None:
-                return False
-            self._seen.add(change.content_sha256)
+            if is_new:
+                row = await self._contents.find(change.content_sha256, of_leaf=True, named_by=named_by)
+                # It could stop all reading at a missing content.
+                if row is None:
+                    return False
+                self._sizes[change.content_sha256] = row.size
             self._leaves.append(leaf)
         return True
 
