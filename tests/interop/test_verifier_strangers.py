@@ -5,6 +5,7 @@ import pytest
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.owners import DataSetValue
+from keyquorum_core.encoding.jcs import dumps
 from scripts.vectors.cluster.make_change_rule_vectors import BOB, OF_ALICE, SLOTS
 from scripts.vectors.cluster.make_change_vectors import FIRST, change, owned
 from scripts.vectors.cluster.make_epoch_vectors import erasure, notice
