@@ -91,7 +91,7 @@ def test_the_coordinator_is_the_owner_of_the_drills(verifier):
 
 @pytest.mark.parametrize("values", [1 << 19, (1 << 19) + 1])
 def test_both_count_the_values_of_a_change_alike(verifier, values):
-    small = change("handover", {"a": [0], "b": "text"}, "ann")
+    small = change("inventory", {"a": [0], "b": "text"}, "ann")
     more = values - sum(map(dumps(payload_of(small)).count, b"[{,"))
     python, javascript = both(verifier, edited(small, "body", {"a": [0] * (1 + more), "b": '",[{'}, "ann"), like=small)
     assert bool(python[-1]) == (values == 1 << 19)

@@ -170,6 +170,13 @@ class Session:
         if self.clock() >= self.profile.roster.expires_at:
             await self.keep_up(key_id)
 
+    async def still_trusts(self, asked: Roster, key_id: str) -> bool:
+        """Whether the answers of this roster's custodians count now. Raises as :meth:`require_roster`."""
+        # The coordinator could hold a request until that roster is replaced or has ended, and use its stolen keys.
+        await self.require_roster(key_id)
+        present = self.profile.roster
+        return asked is present or real_epochs.same_committee(asked, present)
+
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""
         async with self._unlocking:

@@ -90,7 +90,8 @@ async def derive(
     connection = session.connection("owner")
     await session.keep_up(key)
     record = await session.certified(connection, key, epoch)
-    if new_data and session.profile.roster.cluster_id:  # the roster may have changed just now
+    roster, other_checks = session.profile.roster, tuple(other_checks)
+    if new_data and roster.cluster_id:  # the roster may have changed just now
         record.require_rule_of(session.profile)
     which = OwnKey(record.certificate_sha256, owner.name, purpose, name, key, epoch)
     remembered = KnownKeys(session.profile.state_dir)
@@ -132,6 +133,20 @@ async def derive(
         request=envelope,
         checked=check is not None and check == known,
     )
+    if not await session.still_trusts(roster, key):
+        return await derive(
+            session,
+            purpose,
+            name,
+            key=key,
+            classification=classification,
+            export_control=export_control,
+            epoch=epoch,
+            key_check=key_check,
+            other_checks=other_checks,
+            progress=progress,
+            new_data=new_data,
+        )
     if session.has_earlier_rule(record):
         await require_not_erased(connection, session.profile, record)
     for custodian in opened.blamed:

@@ -273,8 +273,8 @@ class JobMethods:
             await require_priority(connection, accepted, request.priority)
             await require_name(connection, accepted, request.sealed_name)
             small = hint(accepted).small_bytes
-        recipient = owner.recipient_for(record.suite)
-        answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
+        recipient, roster = owner.recipient_for(record.suite), self._session.profile.roster
+        answers = self._session.answers(job, MadeFor(record.quorum, roster), recipient)
         if root:
             if self._session.reason:  # only a release shows whether approvals are needed. Its key is not used
                 await gather(connection, answers, job.job_id, grace=0.0, progress=report, total=len(answers.committee))
@@ -296,6 +296,9 @@ class JobMethods:
         )
         # The coordinator could have a retired epoch serve the job, and use its stolen seeds. Nothing is encrypted yet.
         await epoch.require_confirmed()
+        await self._session.check_usable(record)  # the roster can have a stricter rule by now
+        if not await self._session.still_trusts(roster, record.key_id):
+            return await self._hand_in(request, prepared, apart, record, report, root, epoch)
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
         others = candidates_of(opened) if self._session.profile.roster.cluster_id else ()  # 0.2 cannot read them

@@ -128,6 +128,8 @@ class Leasing:
         # A quorum of the epoch's rule need not have an honest member any more. Release 0.2 makes no statements.
         if roster.cluster_id and not roster.quorum_of().is_qualified(found.used):
             await require_standing(link, roster, manifest, self.binding.subject)
+        # The coordinator could delay the release until the roster has ended, and answer with its stolen keys.
+        self._rosters.require_not_ended()
         seconds = min(answers.lease().seconds, manifest.service.lease_seconds)
         return parts, QuorumLease(asked_at, LeaseTerms(seconds, min(seconds, answers.lease().reattest_seconds)))
 

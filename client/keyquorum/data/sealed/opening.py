@@ -88,7 +88,7 @@ async def open_header(
     owner, about = await session.unlocked("owner"), header.description
     # With the stolen keys of an ended roster, a coordinator could state that a stranger may seal for this owner.
     await session.require_roster(header.key_id)
-    grant = b""
+    roster, grant = session.profile.roster, b""
     if granted and about.owner != owner.name:
         from keyquorum.data.sealed.granted import grant_to_decrypt
 
@@ -115,12 +115,14 @@ async def open_header(
     envelope = await asyncio.to_thread(sign_key_request, request, owner.identity)
     binding = SignedRequest(request, request.payload()).binding()
     parts = Parts([DataInput(header.encoded, grant)], gives_key=True)
-    roster = session.profile.roster
-    answers = Answers(binding, roster, record.quorum, recipient, "owner", clock=session.clock, parts=parts)
+    present = session.profile.roster
+    answers = Answers(binding, present, record.quorum, recipient, "owner", clock=session.clock, parts=parts)
     total = len(answers.committee)
     opened = await gather(
         connection, answers, binding.job_id, grace=0.0, progress=progress, total=total, request=envelope
     )
+    if not await session.still_trusts(roster, header.key_id):
+        return await open_header(session, header, progress, new_data=new_data, granted=granted, of_job=of_job)
     for custodian in opened.blamed:
         _LOG.warning("data set %s: custodian %s gave a wrong answer", about.name, custodian)
     return opened.key.root

@@ -303,6 +303,7 @@ class Source:
             total=len(answers.committee),
             request=envelope,
         )
+        await session.require_roster(scope.key_id)  # the coordinator could hold the request until the roster has ended
         for custodian in found.blamed:
             _LOG.warning("key %s: custodian %s gave a wrong answer", scope.key_id, custodian)
         return answers, found

@@ -1,0 +1,99 @@
+"""The coordinator holds a key request until the caller's roster is replaced or has ended.
+
+The custodians keep their keys, and so stand for thieves of the earlier roster's keys.
+"""
+
+import time
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from keyquorum.cluster import asking
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_gpu_worker.agent.leasing import Leasing
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, older, scene
+from tests.adversarial.promises.test_real_epochs import EarlierQuorum, agents_config
+
+__all__ = ["older", "scene"]
+
+
+def end(scene, profile):
+    object.__setattr__(profile.roster, "expires_at", int(time.time()))
+
+
+def renew(scene, profile, **changes):
+    old = profile.roster
+    new = replace(old, version=old.version + 1, previous=old.digest, first_roster=old.cluster_id, **changes)
+    profile.advance([sign_roster(new, [scene.committee.operator.identity])])
+
+
+def rekey(scene, profile):
+    custodians = tuple(replace(each, identity=Identity.generate().public) for each in profile.roster.custodians)
+    renew(scene, profile, custodians=custodians)
+
+
+async def held(scene, folder, monkeypatch, work, meanwhile):
+    ask = asking._ask
+
+    async def delayed(*given, **named):
+        monkeypatch.setattr(asking, "_ask", ask)
+        meanwhile(scene, client._session.profile)
+        await ask(*given, **named)
+
+    async with connect(scene) as client:
+        if work == "sealed file":
+            await scene.run(await scene.plan(Kind.ROTATE))
+            assert (await client.encrypt("key-1", b"data", folder / "sealed", **ABOUT)).sealed
+        monkeypatch.setattr(asking, "_ask", delayed)
+        if work == "job":
+            await client.submit(job_folder(folder / "job"), key="key-1")
+        elif work == "data key":
+            (await client.data_key("key-1", **ABOUT)).close()
+        elif work == "cipher":
+            await client.cipher("key-1", stock=0, **ABOUT).encrypt(b"secret")
+        else:
+            await client.decrypt(folder / "sealed", folder / "plain")
+
+
+@pytest.mark.parametrize("work", ["job", "data key", "cipher", "sealed file"])
+async def test_a_client_takes_no_key_after_the_end_of_its_roster(scene, tmp_path, monkeypatch, work):
+    await fails(Reason.EXPIRED, held(scene, tmp_path, monkeypatch, work, end))
+
+
+@pytest.mark.parametrize("work", ["job", "data key", "sealed file"])
+async def test_a_client_takes_no_key_from_replaced_custodians(scene, tmp_path, monkeypatch, work):
+    with pytest.raises(KeyquorumError, match=r"custodian|signature"):
+        await held(scene, tmp_path, monkeypatch, work, rekey)
+
+
+async def test_a_job_takes_no_key_under_a_replaced_rule(scene, tmp_path, monkeypatch):
+    await fails(Reason.QUORUM_RULE, held(scene, tmp_path, monkeypatch, "job", partial(renew, quorum={"at_least": 3})))
+
+
+async def test_a_job_goes_on_with_the_custodians_that_remain(scene, tmp_path, monkeypatch):
+    def rekey_one(scene, profile):
+        first, *others = profile.roster.custodians
+        renew(scene, profile, custodians=(replace(first, identity=Identity.generate().public), *others))
+
+    await held(scene, tmp_path, monkeypatch, "job", rekey_one)
+
+
+async def test_an_agent_takes_no_lease_after_the_end_of_its_roster(older, tmp_path):
+    committee, certificate = older.committee, (await older.running.server.ceremonies.key("key-1", 1)).certificate
+    thieves = EarlierQuorum(committee, certificate, committee.roster, Identity.generate())
+    agent = Leasing(agents_config(older, tmp_path / "agent"), "agent-1")
+
+    def delayed(*given, **named):
+        agent._rosters._clock = lambda: committee.roster.expires_at
+        return thieves.stream(*given, **named)
+
+    agent._stub, agent.link.stream = thieves, delayed
+    try:
+        await agent.fetch("alice/model")
+        await fails(Reason.EXPIRED, agent.lease())
+    finally:
+        await agent.close()
