@@ -447,6 +447,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         identity=identity,
         clock=clock,
     )
+    waiting.signer[Notice.KIND] = notices.known_signer
     following = Following(ceremony_seat, notices.keep_entered)
     reader.changes.listeners.append(following)
     consents = OpenConsents(ceremony_seat)

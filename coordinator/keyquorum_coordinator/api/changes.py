@@ -64,6 +64,7 @@ class ChangesService(rpc.ChangesServicer):
         approved: Callable[[], None] = lambda: None,
     ) -> None:
         self._approved = approved
+        self._requests: dict[str, tuple[int, str]] = {}
         self._delegated = delegated
         self._outlook = outlook
         self._withdrawals = withdrawals
@@ -169,7 +170,7 @@ class ChangesService(rpc.ChangesServicer):
         if request.approval_requests:
             peer = peer_of(context)
             delegate = "" if peer.delegation is None else peer.delegation.name
-            found = partial(approval_requests, peer.name, delegate, int(self._clock()))
+            found = partial(approval_requests, peer.name, delegate, int(self._clock()), known=self._requests)
             return pb.StateResponse(contents=await self._database.read(found) if peer.role == "owner" else {})
         question = _question_of(peer_of(context), request.question)
         if question.outlook and self._outlook is not None:

@@ -20,15 +20,20 @@ _PER_ASKER: Final = 64
 _MAX_BYTES: Final = 24 << 20
 
 
-def approval_requests(name: str, delegate: str, now: int, session: Session) -> dict[str, bytes]:
+def approval_requests(
+    name: str, delegate: str, now: int, session: Session, *, known: dict[str, tuple[int, str]]
+) -> dict[str, bytes]:
     """The requests from and to this owner that have not ended, by digest. The smallest, if not all fit one answer.
 
-    A ``delegate`` of the owner gets only its own."""
+    A ``delegate`` of the owner gets only its own. The caller keeps ``known`` between calls. For the SHA-256 of each
+    request from a custodian, it gets the end, and the names with spaces between them."""
     recent = select(ChangeRow.content_sha256, ChangeRow.owner, ChangeRow.size, ChangeRow.stored_at)
     recent = recent.filter_by(kind=ApprovalRequest.KIND)
     seen: Counter[str] = Counter()
     newest = []
     for sha256, owner, size, stored_at in session.execute(recent.order_by(ChangeRow.stored_at.desc())).all():
+        if delegate and owner != name:
+            continue
         seen[owner] += 1
         if seen[owner] <= _PER_ASKER:
             # A request from a custodian has no date. It comes last, because a liar can invent any number of askers.
@@ -40,8 +45,15 @@ def approval_requests(name: str, delegate: str, now: int, session: Session) -> d
         # The caller asks the custodians about all requests in one question, which has a limit.
         if from_custodian and len(found) >= _PER_ASKER:
             break
+        # A liar's requests to invented people would be parsed in every call.
+        if sha256 in known:
+            not_after, names = known[sha256]
+            if now >= not_after or name not in names.split():
+                continue
         row = session.get_one(ChangeRow, sha256)
         request = ApprovalRequest.of(row.content)
+        if from_custodian:
+            known[sha256] = request.not_after, " ".join((request.owner, *request.to))
         # A delegate that may only encrypt could read the manifests of its team, and of all who ask the team.
         if delegate and (request.owner, request.delegate) != (name, delegate):
             continue

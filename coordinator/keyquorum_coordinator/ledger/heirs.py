@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import secrets
 import time
+from functools import partial
 from typing import Final
 
 from sqlalchemy import select
@@ -24,12 +25,13 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Step, Transfer, follow_stated, retired, transferred, walk_steps
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 
 __all__ = ["Heirs"]
 
 _FRESH_SECONDS: Final = 2.0
 _MOST_KEPT: Final = 100_000
+_AT_ONCE: Final = 500
 
 
 class Heirs:
@@ -42,6 +44,10 @@ class Heirs:
         self._database = database
         self._seen: set[str] = set()
         """The digests of the changes in which custodians say that a period is over."""
+        self._counted: set[str] = set()
+        """The digests of the changes whose period is over, as someone claims."""
+        self._unread: set[str] = set()
+        """Those of them that the database has not had so far."""
         self._involved: set[Topic] = set()
         self._looked = -_FRESH_SECONDS
         self._looking = asyncio.Lock()
@@ -105,19 +111,38 @@ class Heirs:
         return self._involved
 
     async def _look(self) -> None:
-        for content in await self._database.read(lambda session: _new_changes(session, self._seen)):
-            change = await asyncio.to_thread(peek_bulletin, content)
-            row = await self._changes.contents.stored(waiting.Waited.read(change).change)
-            if row is not None and row.kind == transfers.KIND:
-                found = Transfer.read(peek_bulletin(row.content))
+        for digest, sha256 in await self._database.read(partial(_new_words, self._seen)):
+            counted = waiting.Waited.read(await self._change(sha256)).change
+            # A liar can offer thousands of words for one large transfer.
+            if counted not in self._counted:
+                self._counted.add(counted)
+                self._unread.add(counted)
+            self._seen.add(digest)
+        if not self._unread:
+            return
+        # It can also offer the real words before the coordinator has got a lost transfer back.
+        for digest, kind, sha256 in await self._database.read(partial(_stored, list(self._unread))):
+            if kind == transfers.KIND and digest in self._unread:
+                found = Transfer.read(await self._change(sha256))
                 self._involved |= {transferred(found.owner), retired(found.identity.fingerprint)}
-            self._seen.add(change.digest)
+            self._unread.discard(digest)
+
+    async def _change(self, sha256: str) -> Bulletin:
+        content = await self._database.read(lambda session: session.get_one(ChangeRow, sha256).content)
+        return await asyncio.to_thread(peek_bulletin, content)
 
 
-def _new_changes(session: Session, known: set[str]) -> list[bytes]:
+def _new_words(known: set[str], session: Session) -> list[tuple[str, str]]:
     counted = select(ChangeRow.digest, ChangeRow.content_sha256).filter_by(owner="", kind=waiting.KIND)
-    return [
-        session.get_one(ChangeRow, sha256).content
-        for digest, sha256 in session.execute(counted).all()
-        if digest not in known
-    ]
+    return [(digest, sha256) for digest, sha256 in session.execute(counted) if digest not in known]
+
+
+def _stored(digests: list[str], session: Session) -> list[tuple[str, str, str]]:
+    query = select(ChangeRow.digest, ChangeRow.kind, ChangeRow.content_sha256)
+    # A malformed content can be the bare payload of a transfer.
+    query = query.where(ChangeRow.digest != ChangeRow.content_sha256)
+    found: list[tuple[str, str, str]] = []
+    for first in range(0, len(digests), _AT_ONCE):
+        rows = session.execute(query.where(ChangeRow.digest.in_(digests[first : first + _AT_ONCE])))
+        found += [(digest, kind, sha256) for digest, kind, sha256 in rows]
+    return found

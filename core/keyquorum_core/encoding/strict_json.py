@@ -67,7 +67,9 @@ def require_few_values(data: bytes, what: str, limit: int = _MAX_VALUES) -> None
         values += found.lastindex or 0
         # In valid JSON, at most a name and a text follow each of them.
         if values > limit or tokens > 3 * limit:
-            raise MalformedError(Reason.MALFORMED, f"{what} has too many values", expected=f"at most {limit}")
+            raise MalformedError(
+                Reason.MALFORMED, f"{what} has too many values", expected=f"at most {limit}", actual="more"
+            )
 
 
 def compact(data: bytes, max_bytes: int) -> bytes:

@@ -6,7 +6,7 @@ the whole period again.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -47,8 +47,10 @@ class WaitingPeriods:
         self._seen = 0
         self._open: dict[str, Bulletin] = {}
         """The decided changes that wait, by digest."""
-        self._queued: deque[str] = deque()
+        self._queued: OrderedDict[str, None] = OrderedDict()
         """The digests of those for which there is no room. They take turns."""
+        self._of_owner: dict[str, OrderedDict[str, None]] = {}
+        """By a known owner's fingerprint: the digests of its releases. The first one stays in memory."""
         self._objections: dict[str, str] = {}
         self._signed: dict[str, bytes] = {}
         self.to_begin: dict[str, Callable[[Bulletin], None]] = {}
@@ -57,6 +59,8 @@ class WaitingPeriods:
         """By a change's kind: raises :class:`RefusedError` if the count so far is void."""
         self.to_end: dict[str, Callable[[Bulletin], None]] = {}
         """By a change's kind: raises an error while this custodian must not say that the period is over."""
+        self.signer: dict[str, Callable[[Bulletin], str]] = {}
+        """By a change's kind: its signer's fingerprint, or an empty text if that is not the owner that it names."""
         self.words: dict[str, Callable[[Bulletin], str]] = {}
         """By a change's kind: the change as a phrase."""
         self._changes.listeners.append(self.follow)
@@ -76,36 +80,60 @@ class WaitingPeriods:
                 self._make_room()
             self._seen = change.index + 1
         self._seen = max(self._seen, changes.decided_size)
+        self._load_first_releases()
         self.check_counts()
+
+    def _catch_up(self) -> None:
+        # After a start, the coordinator could avoid every call that makes the listeners run.
+        if self._seen < self._changes.decided_size:
+            self.follow()
 
     def _examine(self, digest: str) -> None:
         if not self._waits(digest):
             self._forget(digest)
             return
         if digest not in self._open:
-            self._open[digest] = peek_bulletin(self._changes.content(digest))
+            self._load(digest)
         if self._since(digest) is None and self._passes(self.to_begin, self._open[digest]):
             with self._keystore.transaction():
                 self._keystore.put_meta(_SINCE + digest, self._time.now().to_bytes(8, "big"))
 
+    def _load(self, digest: str) -> None:
+        change = self._open[digest] = peek_bulletin(self._changes.content(digest))
+        self._queued.pop(digest, None)
+        if change.kind in self.signer and (fingerprint := self.signer[change.kind](change)):
+            self._of_owner.setdefault(fingerprint, OrderedDict())[digest] = None
+
+    def _load_first_releases(self) -> None:
+        # A thief could put a decoy in front of its release, and cancel the decoy.
+        for digests in tuple(self._of_owner.values()):
+            while digests and not self._waits(next(iter(digests))):
+                self._forget(digests.popitem(last=False)[0])
+        for digest in self._first_releases() - self._open.keys():
+            self._examine(digest)
+
+    def _first_releases(self) -> set[str]:
+        return {next(iter(digests)) for digests in self._of_owner.values() if digests}
+
     def _make_room(self) -> None:
+        first = self._first_releases()
         # A stranger's transfer never stops waiting. Thousands would slow the reading of every later change.
-        unvouched = [digest for digest in self._open if not self._is_vouched(digest)]
+        unvouched = [digest for digest in self._open if digest not in first and not self._is_vouched(digest)]
         for digest in unvouched[:-_UNVOUCHED]:
             self._unload(digest)
-            self._queued.append(digest)
+            self._queued[digest] = None
 
     def _is_vouched(self, digest: str) -> bool:
         return self._open[digest].kind in self.to_begin and self._since(digest) is not None
 
     def _take_turns(self) -> None:
         for _ in range(min(_OFFERED, len(self._queued))):
-            self._examine(self._queued[0])
-            self._queued.popleft()
+            self._examine(next(iter(self._queued)))
         self._make_room()
 
     def check_counts(self) -> None:
         """Forget the counts that have become void. Raises ``STORAGE``."""
+        self._catch_up()
         for digest, change in self._open.items():
             try:
                 if change.kind in self.to_continue and self._since(digest) is not None:
@@ -141,6 +169,8 @@ class WaitingPeriods:
         if all(each.identity != me.public for each in roster.custodians):
             return []
         for digest in filter(self._waits, due):  # a new log may have been accepted just now, with a kept cancellation
+            if digest not in self._open:  # the changes of that log have taken its room
+                continue
             said = Waited(digest, me.public.fingerprint)
             entered = self._changes.newest(said.topic)  # a kept word can be void in the new log
             # Under a later roster, the words so far can be a quorum. Only another word makes the ledger count them.
@@ -186,9 +216,10 @@ class WaitingPeriods:
         return word.issued_at > after and self._changes.index_of(word.digest) is None
 
     def _by_importance(self) -> list[tuple[str, int]]:
+        self._catch_up()
         # Anyone can make changes that wait. They must not hide those for whose names this custodian has vouched.
-        ends = self.ends(self._open).items()
-        return sorted(ends, key=lambda each: (not each[1], self._open[each[0]].kind not in self.to_begin))
+        ends, first = self.ends(self._open).items(), self._first_releases()
+        return sorted(ends, key=lambda each: (not each[1], not self._is_vouched(each[0]), each[0] not in first))
 
     def _in_words(self, change: Bulletin) -> str:
         return self.words[change.kind](change) if change.kind in self.words else f"a change of kind {change.kind}"
@@ -214,6 +245,7 @@ class WaitingPeriods:
     def _forget(self, digest: str) -> None:
         with self._keystore.transaction(durable=False):
             self._keystore.change("DELETE FROM meta WHERE name = ?", _SINCE + digest)
+        self._queued.pop(digest, None)
         self._unload(digest)
 
     def _unload(self, digest: str) -> None:

@@ -204,6 +204,11 @@ class DataNotices:
             self._keystore.change(_TAKE_OVER, owner, key_id, apart)
             self._keystore.change("DELETE FROM data_notices WHERE key_id = ? AND owner = ?", key_id, apart)
 
+    def known_signer(self, release: Bulletin) -> str:
+        """The fingerprint that has signed a valid release. Empty unless it is known as the owner that it names."""
+        value = Notice.read(release)
+        return value.identity.fingerprint if self._is_owner(value.owner, value.identity) else ""
+
     def _is_owner(self, name: str, identity: PublicIdentity) -> bool:
         try:
             # The ledger has no valid notice from after an identity's retirement.

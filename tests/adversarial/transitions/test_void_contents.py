@@ -64,7 +64,7 @@ async def test_offered_requests_for_approvals_do_not_hide_a_true_one(lying, monk
     lying.offers = [document(lying.roster, value.KIND, replace(value, owner=f"x{n}").body()) for n in range(10)]
     await lying.changes.take_offers()
     await lying.changes.append(true)
-    assert true in (await lying.database.read(partial(requests.approval_requests, "alice", "", 1))).values()
+    assert true in (await lying.database.read(partial(requests.approval_requests, "alice", "", 1, known={}))).values()
 
 
 @pytest.mark.parametrize("recovered", [False, True])
@@ -76,7 +76,8 @@ async def test_a_copy_without_signatures_does_not_hide_a_request_for_approvals(l
     await lying.contents.keep(true, limited=not recovered)
     lying.offers = [document(lying.roster, value.KIND, value.body()).ljust(size)]
     await lying.changes.take_offers()
-    assert list((await lying.database.read(partial(requests.approval_requests, "alice", "", 1))).values()) == [true]
+    found = await lying.database.read(partial(requests.approval_requests, "alice", "", 1, known={}))
+    assert list(found.values()) == [true]
 
 
 async def test_padded_documents_fit_into_one_answer(scene):

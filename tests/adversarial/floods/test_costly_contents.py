@@ -18,8 +18,8 @@ from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.job.data_notice import DataNotice, slots_file
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import ROSTER_TYPE_3
+from tests.adversarial.floods.test_invented_rules import edited, large_certificate
 from tests.adversarial.ledger.test_lying_offers import QUOTA, scene
-from tests.adversarial.rosters.test_invented_rules import edited, large_certificate
 from tests.adversarial.transitions.test_reports_have_a_quota import enter as report
 from tests.support.custodian import build_committee
 from tests.support.scenes.changes import enter, let_ledger_decide
