@@ -266,11 +266,10 @@ class Changes:
                 sent = await self._connection.unary(self._stub.State, pb.StateRequest(rosters_after=version))
                 self._profile.fill_gap(list(to_verify(sent).contents.values()))
         answer = to_verify(claimed)
-        envelopes, problems = dict(answer.statements), dict(answer.problems)
-        statements = await asyncio.to_thread(Statements, self._profile.roster, question, envelopes, problems)
+        statements = await self._verify(question, answer)
         if (present := statements.other_roster()) and present not in self._profile.earlier:
             await self._follow(present)
-            statements = await asyncio.to_thread(Statements, self._profile.roster, question, envelopes, problems)
+            statements = await self._verify(question, answer)
         # The coordinator could hide all later rosters, and answer with the stolen keys of this one.
         require_in_date(self._profile.roster, max(int(self._connection.clock()), self._profile.roster.issued_at))
         with contextlib.suppress(KeyquorumError):
@@ -279,6 +278,16 @@ class Changes:
             if history != question.history and statements.agreed("the history", lambda each: each.knows_decided):
                 self._advance_history(question.history, history)
         return Reading(statements, dict(answer.contents), answer.subjects, answer.team)
+
+    async def _verify(self, question: Question, answer: pb.StateResponse) -> Statements:
+        envelopes, problems = dict(answer.statements), dict(answer.problems)
+        while True:
+            roster = self._profile.roster
+            statements = await asyncio.to_thread(Statements, roster, question, envelopes, problems)
+            # The coordinator could hold an answer of stolen keys until another call or process pins the next roster.
+            self._profile.follow_file()
+            if roster is self._profile.roster:
+                return statements
 
     def _advance_history(self, asked_with: str, stated: str) -> None:
         # The coordinator could delay an answer until another call has stored a later history.

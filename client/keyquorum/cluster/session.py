@@ -22,7 +22,7 @@ from keyquorum.cluster.team import KnownDelegates, team_identity
 from keyquorum_core.changes import real_epochs
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster, require_in_date
 from keyquorum_runtime.rpc.claimed import ignored, to_verify
 
@@ -176,6 +176,20 @@ class Session:
         await self.require_roster(key_id)
         present = self.profile.roster
         return asked is present or real_epochs.same_committee(asked, present)
+
+    def require_not_ended(self, key_id: str, epoch: int) -> None:
+        """Raise :class:`StateError` (``KEY_STATE``) if the profile has seen this epoch end."""
+        # The coordinator could hold an answer until after a rotation, and use the epoch's stolen seeds.
+        if self.profile.has_ended(key_id, epoch):
+            raise StateError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} has ended", next_step="Try again.")
+
+    async def require_unchanged(self, asked: Roster, key_id: str, epoch: int) -> None:
+        """The last check before new data depends on what this roster's custodians have said of an epoch.
+
+        Raises :class:`StateError` (``ROSTER``, ``KEY_STATE``), and as :meth:`require_roster`."""
+        if not await self.still_trusts(asked, key_id):
+            raise StateError(Reason.ROSTER, "the custodians or their rule have just changed", next_step="Try again.")
+        self.require_not_ended(key_id, epoch)
 
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""

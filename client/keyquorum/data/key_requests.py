@@ -133,6 +133,8 @@ async def derive(
         request=envelope,
         checked=check is not None and check == known,
     )
+    if session.has_earlier_rule(record):
+        await require_not_erased(connection, session.profile, record)
     if not await session.still_trusts(roster, key):
         return await derive(
             session,
@@ -147,8 +149,8 @@ async def derive(
             progress=progress,
             new_data=new_data,
         )
-    if session.has_earlier_rule(record):
-        await require_not_erased(connection, session.profile, record)
+    if new_data:
+        session.require_not_ended(key, epoch)
     for custodian in opened.blamed:
         _LOG.warning("%s key %s: custodian %s gave a wrong answer", purpose, name, custodian)
     if opened.confirmed and known is None:
@@ -169,7 +171,7 @@ async def with_epoch(
     """
     if epoch is None and session.profile.roster.cluster_id:
         return await _with_newest(session, key, look_up, ask)
-    certificates = session.certificates
+    roster, certificates = session.profile.roster, session.certificates
     known = [each.epoch for each in certificates.values() if each.key_id == key and epoch in (None, each.epoch)]
     early = asyncio.create_task(ask(epoch=max(known))) if known else None
     try:
@@ -177,7 +179,8 @@ async def with_epoch(
         certificates[found.certificate_sha256] = found
         if epoch is None:
             await session.check_usable(found)
-        if early is not None and found.epoch == max(known):
+        # The look-up can bring a later roster, after stolen keys of this one have answered.
+        if early is not None and found.epoch == max(known) and await session.still_trusts(roster, key):
             return found, await early
     finally:
         if early is not None:

@@ -31,7 +31,7 @@ from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.job import Job, JobEvent, in_words, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
-from keyquorum.jobs.newest_epoch import NewestEpoch
+from keyquorum.jobs.newest_epoch import NewestEpoch, OutdatedError
 from keyquorum.jobs.outcomes.held import fetch_held
 from keyquorum.jobs.outcomes.logs import read_log
 from keyquorum.jobs.outcomes.outcome import no_statement, outcome_from_wire
@@ -161,21 +161,27 @@ class JobMethods:
             is_small = sum(file.size for file in found.files) <= SMALL_BYTES
             # A delegate seals its job's key to the epoch at once, and approvers are not asked about a doubtful job.
             early = is_small and owner.delegate is None and not self._session.reason
-            with connection.waiting(end or time.time() + DEFAULT_WINDOW):
-                epoch = NewestEpoch(self._session, connection, key, early=early)
-            with closing(epoch):
+            provenance_files, repeats = [Path(each) for each in statements], 3
+            while True:
                 with connection.waiting(end or time.time() + DEFAULT_WINDOW):
-                    await epoch.at_hand()
-                    spelled = await self._regions.spell(connection, settings.regions, self._session.profile)
-                    settings = replace(settings, regions=spelled)
-                    settings = await resolve(self._session, settings)
-                    settings = await GrantMethods(self._session).for_grants(found, settings)
-                order = _Order(found, settings, [Path(each) for each in statements], start, end, priority, name, report)
-                return await epoch.use(partial(self._submit_under, order, epoch))
+                    epoch = NewestEpoch(self._session, connection, key, early=early)
+                with closing(epoch):
+                    with connection.waiting(end or time.time() + DEFAULT_WINDOW):
+                        await epoch.at_hand()
+                        spelled = await self._regions.spell(connection, settings.regions, self._session.profile)
+                        resolved = await resolve(self._session, replace(settings, regions=spelled))
+                        resolved = await GrantMethods(self._session).for_grants(found, resolved)
+                    order = _Order(found, resolved, provenance_files, start, end, priority, name, report)
+                    try:
+                        return await epoch.use(partial(self._submit_under, order, epoch))
+                    except OutdatedError as outdated:
+                        if not repeats:
+                            raise outdated.error from None
+                        early, repeats = False, repeats - 1
 
     async def _submit_under(self, order: _Order, epoch: NewestEpoch, record: KeyRecord) -> SubmittedJob:
         owner, connection = await self._session.unlocked("owner"), self._session.connection("owner")
-        await self._session.check_usable(record)
+        await epoch.require_usable(record)
         profile, root = self._session.profile, b""
         apart = Apart(profile.state_dir, order.folder, allowed=bool(profile.roster.cluster_id))
         subjects, settings = await apart.plan(
@@ -278,6 +284,7 @@ class JobMethods:
         if root:
             if self._session.reason:  # only a release shows whether approvals are needed. Its key is not used
                 await gather(connection, answers, job.job_id, grace=0.0, progress=report, total=len(answers.committee))
+            await epoch.require_usable(record)  # stolen keys of an earlier roster could have endorsed the sealing key
             key = job.key_from(root)
             await asyncio.to_thread(self._cache.store, job, key, owner.recipient)
             state = await send(connection, owner, prepared, apart, key, report, True, (), small)
@@ -296,9 +303,7 @@ class JobMethods:
         )
         # The coordinator could have a retired epoch serve the job, and use its stolen seeds. Nothing is encrypted yet.
         await epoch.require_confirmed()
-        await self._session.check_usable(record)  # the roster can have a stricter rule by now
-        if not await self._session.still_trusts(roster, record.key_id):
-            return await self._hand_in(request, prepared, apart, record, report, root, epoch)
+        await epoch.require_usable(record)
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
         others = candidates_of(opened) if self._session.profile.roster.cluster_id else ()  # 0.2 cannot read them

@@ -18,11 +18,19 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import ignored
 
-__all__ = ["NewestEpoch"]
+__all__ = ["NewestEpoch", "OutdatedError"]
 
 T = TypeVar("T")
 _CANCEL_SECONDS = 5.0
 _LAST_CALL_SECONDS = 5.0
+
+
+class OutdatedError(Exception):
+    """The custodians, their rule or the newest epoch have changed during a submit. It must begin again."""
+
+    def __init__(self, error: StateError) -> None:
+        super().__init__(error)
+        self.error = error
 
 
 class NewestEpoch:
@@ -30,7 +38,7 @@ class NewestEpoch:
 
     def __init__(self, session: Session, connection: Connection, key_id: str, *, early: bool) -> None:
         self._session, self._connection = session, connection
-        self._roster = session.profile.roster.digest
+        self._roster = session.profile.roster
         self._assumed = session.last_newest(key_id) if early else None
         self._job = ""
         self._answer = asyncio.create_task(session.for_new_job(connection, key_id))
@@ -80,6 +88,15 @@ class NewestEpoch:
             raise StateError(Reason.EPOCH, "the custodians do not confirm the epoch under which the job has begun")
         self._assumed = None
 
+    async def require_usable(self, record: KeyRecord) -> None:
+        """Raises as :meth:`Session.check_usable`, or cancels the job and raises :class:`OutdatedError`."""
+        await self._session.check_usable(record)
+        try:
+            await self._session.require_unchanged(self._roster, record.key_id, record.epoch)
+        except StateError as error:
+            await self._cancel_job()
+            raise OutdatedError(error) from None
+
     async def _end_if_unconfirmed(self, limit: asyncio.Timeout, assumed: KeyRecord) -> None:
         """A job that cannot go on must not wait for a coordinator that is full. It may finish a call, so that it can
         be cancelled."""
@@ -92,7 +109,7 @@ class NewestEpoch:
         except KeyquorumError:
             return False
         # With a newer roster, other custodians' answers count.
-        same_roster = self._session.profile.roster.digest == self._roster
+        same_roster = self._session.profile.roster.digest == self._roster.digest
         return same_roster and (newest.certificate_sha256, newest.state) == (assumed.certificate_sha256, "active")
 
     async def _cancel_job(self) -> None:

@@ -15,7 +15,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, older, scene
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, next_roster, older, scene
 from tests.adversarial.promises.test_real_epochs import EarlierQuorum, agents_config
 
 __all__ = ["older", "scene"]
@@ -75,11 +75,20 @@ async def test_a_job_takes_no_key_under_a_replaced_rule(scene, tmp_path, monkeyp
 
 
 async def test_a_job_goes_on_with_the_custodians_that_remain(scene, tmp_path, monkeypatch):
-    def rekey_one(scene, profile):
-        first, *others = profile.roster.custodians
-        renew(scene, profile, custodians=(replace(first, identity=Identity.generate().public), *others))
+    ask = asking._ask
 
-    await held(scene, tmp_path, monkeypatch, "job", rekey_one)
+    async def delayed(*given, **named):
+        monkeypatch.setattr(asking, "_ask", ask)
+        await ask(*given, **named)
+        await scene.down("no-1")
+        scene.committee.directory("no-1").rename(tmp_path / "replaced")
+        await next_roster(scene, replace="no-1")
+        client.profile.advance([(scene.committee.folder / "roster.json").read_bytes()])
+
+    async with connect(scene) as client:
+        monkeypatch.setattr(asking, "_ask", delayed)
+        made = await client.submit(job_folder(tmp_path / "job"), key="key-1")
+        assert len(made.custodians) == 2
 
 
 async def test_an_agent_takes_no_lease_after_the_end_of_its_roster(older, tmp_path):

@@ -144,6 +144,8 @@ async def open_key(
         progress=progress,
     )
     found, opened = await with_epoch(session, key, epoch, partial(kept_epoch, session, key, epoch), ask)
+    if new_data:  # the look-up can find a rotation after the key has come
+        session.require_not_ended(key, found.epoch)
     return DataKey(
         opened.key,
         cluster=session.profile.cluster,

@@ -45,6 +45,7 @@ async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:
 
     Raises as :meth:`KeyRecord.require_sealable`, and ``KEY_STATE`` for a retired epoch."""
     stated.require_sealable()
+    roster = session.profile.roster
     await session.require_roster(stated.key_id)
     connection, key_id, epoch = session.connection(), stated.key_id, stated.epoch
     # The coordinator can replay its sealing key. Its seeds may be stolen, or erased although one custodian denies that.
@@ -71,6 +72,7 @@ async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:
             actual=f"{key.key_id} epoch {key.epoch}",
         )
     key.require_current(int(session.clock()))
+    await session.require_unchanged(roster, key_id, epoch)
     return key
 
 
@@ -142,7 +144,7 @@ async def rewrap_header(
     ``check_key`` gets the body's key in another thread, and can refuse it. With ``renew``, the header is new
     also for the same epoch."""
     target = await session.key(header.key_id, to_epoch)
-    epoch = target.epoch
+    roster, epoch = session.profile.roster, target.epoch
     if epoch == header.epoch and not renew:
         return header
     if epoch < header.epoch:
@@ -159,4 +161,7 @@ async def rewrap_header(
     to.require_confirmed()
     key = await open_header(session, header, progress)
     await asyncio.to_thread(check_key, key)
-    return await asyncio.to_thread(make_header, header.description, key, to, (await session.unlocked("owner")).identity)
+    owner = await session.unlocked("owner")
+    # Stolen keys of an earlier roster could have endorsed the sealing key, before honest custodians opened the header.
+    await session.require_unchanged(roster, header.key_id, epoch)
+    return await asyncio.to_thread(make_header, header.description, key, to, owner.identity)

@@ -149,6 +149,7 @@ class Source:
                 if self._kept_under != (roster := self._session.profile.roster.digest):
                     await self.epochs.keep(record.epoch)
                     self._kept_under = roster
+                self._session.require_not_ended(record.key_id, record.epoch)
             except KeyquorumError as error:
                 if not _may_be_rotated(error):
                     raise

@@ -149,6 +149,7 @@ class ServiceMethods:
             found = await asyncio.to_thread(_seal_large_wheels, found, to, owner, sealed)
             envelope, bundle = await asyncio.to_thread(_pack, found, to, owner, now, end)
             if PACKAGES_MOUNT in found.settings.options.data:
+                await self._session.require_unchanged(to.roster, to.key_id, to.epoch)
                 await StorageMethods(self._session).data_push(sealed)
         manifest, payload = open_manifest(envelope, owner.identity.public)
         # The coordinator gets the service only after the ledger has listed it, so a failure here leaves nothing usable.
@@ -157,6 +158,8 @@ class ServiceMethods:
         if listing is not None and follows:
             await listing.require_successor(manifest.service.name, revocation_id(subject(payload)), follows)
             decided = True
+        # Stolen keys of an earlier roster could have endorsed the sealing key. The secrets are not sent yet.
+        await self._session.require_unchanged(to.roster, to.key_id, to.epoch)
         connection = self._session.connection("owner")
         request = pb.CreateServiceRequest(manifest=envelope, bundle=bundle, replicas=replicas)
         stored = await connection.unary(ServicesStub(connection.channel).Create, request)

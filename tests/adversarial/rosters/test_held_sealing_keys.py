@@ -1,0 +1,157 @@
+"""The coordinator holds an answer until the client knows a later roster or epoch. No new data may depend on it.
+
+The custodians keep their keys, and so stand for thieves of the earlier roster's keys.
+"""
+
+import asyncio
+
+import pytest
+
+from keyquorum.cluster import asking, changes
+from keyquorum.cluster.connection import Connection
+from keyquorum.data import key_requests
+from keyquorum.data.formats import keyed
+from keyquorum.data.sealed import opening
+from keyquorum.jobs import methods
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.errors import KeyquorumError, Reason
+from tests.adversarial.coordinator.test_service_updates import folder
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, next_roster, older, scene
+from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
+from tests.adversarial.rosters.test_held_requests import end, rekey
+
+__all__ = ["folder", "older", "scene", "with_bob"]
+
+
+def hold(monkeypatch, holder, name, meanwhile):
+    """The next call returns only after ``meanwhile``."""
+    real = getattr(holder, name)
+
+    async def delayed(*given, **named):
+        monkeypatch.setattr(holder, name, real)
+        answer = await real(*given, **named)
+        await meanwhile()
+        return answer
+
+    monkeypatch.setattr(holder, name, delayed)
+
+
+async def rotate(scene):
+    await scene.run(await scene.plan(Kind.ROTATE))
+
+
+@pytest.mark.parametrize("work", ["job", "data key", "cipher", "sealed file", "sealing key"])
+async def test_new_work_takes_no_epoch_that_has_ended_meanwhile(scene, tmp_path, monkeypatch, work):
+    async def meanwhile():
+        await rotate(scene)
+        assert (await client.key("key-1")).epoch == 3
+
+    await rotate(scene)
+    async with connect(scene) as client:
+        hold(monkeypatch, asking, "_ask", meanwhile)
+        if work == "job":
+            assert (await client.submit(job_folder(tmp_path / "job"), key="key-1")).job.manifest.epoch == 3
+        elif work == "data key":
+            with await client.data_key("key-1", **ABOUT) as key:
+                assert key.epoch == 3
+        elif work == "cipher":
+            assert (await client.cipher("key-1", stock=0, **ABOUT)._new_keys(1))[0].epoch == 3
+        elif work == "sealed file":
+            await fails(Reason.KEY_STATE, client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT))
+        else:
+            stated = await client.key("key-1")
+            hold(monkeypatch, Connection, "unary", meanwhile)
+            await fails(Reason.KEY_STATE, opening.sealing_key_of(client._session, stated))
+
+
+@pytest.mark.parametrize("work", ["encrypt", "rewrap", "age"])
+async def test_nothing_is_sealed_to_the_key_of_a_replaced_committee(scene, tmp_path, monkeypatch, work):
+    async def meanwhile():
+        await next_roster(scene, rule={"at_least": 3})
+        await client.key("key-1")
+        assert client.profile.roster.digest == scene.committee.roster.digest
+
+    await rotate(scene)
+    async with connect(scene) as client:
+        if work == "rewrap":
+            await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)
+            await rotate(scene)
+            call = client.rewrap(tmp_path / "sealed")
+        elif work == "age":
+            call = client.age_recipient("key-1", **ABOUT)
+        else:
+            call = client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)
+        hold(monkeypatch, asking, "_ask", meanwhile)
+        await fails(Reason.ROSTER, call)
+
+
+async def test_an_early_key_of_replaced_custodians_is_not_used(scene, monkeypatch):
+    answered, look_up, asked = asyncio.Event(), keyed.kept_epoch, []
+
+    async def derive(session, *given, **named):
+        asked.append(session.profile.roster.digest)
+        found = await key_requests.derive(session, *given, **named)
+        answered.set()
+        return found
+
+    async def delayed(*given):
+        await answered.wait()
+        await next_roster(scene, rule={"at_least": 3})
+        return await look_up(*given)
+
+    async with connect(scene) as client:
+        await client.key("key-1")
+        monkeypatch.setattr(keyed, "derive", derive)
+        monkeypatch.setattr(keyed, "kept_epoch", delayed)
+        (await client.data_key("key-1", epoch=1, **ABOUT)).close()
+        assert asked[-1] == client.profile.roster.digest
+
+
+async def test_a_roster_that_comes_with_the_question_about_an_erasure_counts(scene, monkeypatch):
+    async def meanwhile():
+        rekey(scene, client.profile)
+
+    await next_roster(scene, rule={"at_least": 3})
+    async with connect(scene) as client:
+        hold(monkeypatch, key_requests, "require_not_erased", meanwhile)
+        with pytest.raises(KeyquorumError):
+            (await client.data_key("key-1", epoch=1, **ABOUT)).close()
+
+
+async def test_statements_do_not_count_if_the_roster_changes_while_they_are_verified(scene, monkeypatch):
+    real = changes.Statements
+
+    def slow(*given):
+        monkeypatch.setattr(changes, "Statements", real)
+        rekey(scene, client.profile)
+        return real(*given)
+
+    async with connect(scene) as client:
+        monkeypatch.setattr(changes, "Statements", slow)
+        await fails(Reason.NO_QUORUM, client.key("key-1"))
+
+
+@pytest.mark.parametrize("change", [end, rekey])
+async def test_a_delegate_sends_no_files_under_a_key_of_an_earlier_roster(scene, tmp_path, monkeypatch, change):
+    async def meanwhile():
+        change(scene, bob.profile)
+
+    async def send(*given):
+        pytest.fail("the files are sent")
+
+    folder = scene.committee.folder
+    await rotate(scene)
+    async with connect(scene) as alice:
+        await alice.team_add("bob", until="1d", identity=folder / "bob.pub.json")
+    async with bobs_profile(scene, 'acts_for = "alice"\n') as bob:
+        hold(monkeypatch, methods, "require_name", meanwhile)  # it gets the answer to Submit
+        monkeypatch.setattr(methods, "send", send)
+        with pytest.raises(KeyquorumError):
+            await bob.submit(job_folder(tmp_path / "job"), key="key-1")
+
+
+async def test_no_service_is_sent_under_the_key_of_a_replaced_committee(scene, folder, monkeypatch):
+    await rotate(scene)
+    async with connect(scene) as client:
+        hold(monkeypatch, opening, "sealing_key_of", lambda: next_roster(scene, rule={"at_least": 3}))
+        await fails(Reason.ROSTER, client.service_create(folder, key="key-1", until="1d"))
