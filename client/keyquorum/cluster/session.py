@@ -34,11 +34,15 @@ if TYPE_CHECKING:
     from keyquorum_core.release.answers import Answers
     from keyquorum_core.release.job_binding import JobBinding
 
-__all__ = ["CONFIRM_GRACE", "Session"]
+__all__ = ["CONFIRM_GRACE", "ChangedError", "Session"]
 
 CONFIRM_GRACE = 3.0
 """Seconds to wait for more answers that confirm a key, once there are enough answers to use it."""
 _LOOK_SECONDS = 300  # between two questions that only look for a newer roster
+
+
+class ChangedError(StateError):
+    """The custodians or the epoch have changed during a call. It has sent no new data, so it can begin again."""
 
 
 class _Learned:
@@ -181,14 +185,17 @@ class Session:
         """Raise :class:`StateError` (``KEY_STATE``) if the profile has seen this epoch end."""
         # The coordinator could hold an answer until after a rotation, and use the epoch's stolen seeds.
         if self.profile.has_ended(key_id, epoch):
-            raise StateError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} has ended", next_step="Try again.")
+            raise ChangedError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} has ended", next_step="Try again.")
 
     async def require_unchanged(self, asked: Roster, key_id: str, epoch: int) -> None:
         """The last check before new data depends on what this roster's custodians have said of an epoch.
 
         Raises :class:`StateError` (``ROSTER``, ``KEY_STATE``), and as :meth:`require_roster`."""
         if not await self.still_trusts(asked, key_id):
-            raise StateError(Reason.ROSTER, "the custodians or their rule have just changed", next_step="Try again.")
+            raise ChangedError(Reason.ROSTER, "the custodians or their rule have just changed", next_step="Try again.")
+        if (present := self.profile.roster).digest != asked.digest:  # the profile has forgotten the ended epochs
+            await self.key(key_id)
+            await self.require_unchanged(present, key_id, epoch)
         self.require_not_ended(key_id, epoch)
 
     async def unlocked(self, role: str) -> LoadedKeys:

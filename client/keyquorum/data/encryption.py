@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol, cast
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading
 from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.progress import ProgressCallback, silent
-from keyquorum.cluster.session import Session
+from keyquorum.cluster.session import ChangedError, Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats import sealed
 from keyquorum.data.formats.epochs import kept_epoch
@@ -67,14 +67,21 @@ async def encrypt(
 ) -> DataFile:
     """Seal the data, or encrypt it under a data key: if the caller says so, or if the key has no sealing key."""
     about = {"classification": classification, "export_control": export_control, "name": name}
-    newest = await kept_epoch(session, key, None)
-    await session.check_usable(newest)
-    to = None if data_key else await sealed.sealing_key(session, newest)
-    if to is None:
-        from keyquorum.data.formats import keyed
 
-        return await keyed.encrypt(session, newest, source, sink, progress, **about)
-    return await sealed.encrypt(session, to, source, sink, progress, **about)
+    async def attempt() -> DataFile:
+        newest = await kept_epoch(session, key, None)
+        await session.check_usable(newest)
+        to = None if data_key else await sealed.sealing_key(session, newest)
+        if to is None:
+            from keyquorum.data.formats import keyed
+
+            return await keyed.encrypt(session, newest, source, sink, progress, **about)
+        return await sealed.encrypt(session, to, source, sink, progress, **about)
+
+    try:
+        return await attempt()
+    except ChangedError:  # the source is still unread
+        return await attempt()
 
 
 async def decrypt(session: Session, source: DataSource, sink: DataSink, progress: ProgressCallback) -> DataFile:

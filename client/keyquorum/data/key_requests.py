@@ -150,7 +150,7 @@ async def derive(
             new_data=new_data,
         )
     if new_data:
-        session.require_not_ended(key, epoch)
+        await session.require_unchanged(roster, key, epoch)
     for custodian in opened.blamed:
         _LOG.warning("%s key %s: custodian %s gave a wrong answer", purpose, name, custodian)
     if opened.confirmed and known is None:

@@ -20,7 +20,7 @@ from keyquorum.cluster.heirs import order_deletion
 from keyquorum.cluster.keys import KeyRecord, MadeFor
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
-from keyquorum.cluster.session import Session
+from keyquorum.cluster.session import ChangedError, Session
 from keyquorum.data.sealed.opening import open_header
 from keyquorum.jobs.apart import Apart, forget_parts
 from keyquorum.jobs.arrays import ArrayFolder, indexes_of, submit_all
@@ -189,7 +189,10 @@ class JobMethods:
         )
         is_confirmed = True
         if owner.delegate is not None:
-            root, settings, is_confirmed = await seal_for_team(self._session, record, settings)
+            try:
+                root, settings, is_confirmed = await seal_for_team(self._session, record, settings)
+            except ChangedError as error:
+                raise OutdatedError(error) from None
             owner = await self._session.unlocked("owner")  # with a workload's present token
         prepared = await asyncio.to_thread(
             prepare,

@@ -106,12 +106,11 @@ def _keys(
     from keyquorum.prepare.running import PrepareKeys
 
     with Client(profile, passphrase=passphrase) as client:
-        if (epoch := settings.epoch) is None:
+        # Only without a number is it a request for new data, which no retired epoch serves.
+        if (epoch := settings.epoch) is None and not client.profile.roster.cluster_id:
             newest = client.key(settings.key)
             newest.require_confirmed()
-            if client.profile.roster.cluster_id:
-                newest.require_rule_of(client.profile)
-            epoch = newest.epoch
+            epoch = None if client.profile.roster.cluster_id else newest.epoch  # the look-up can bring a roster
         derived = client.derive_key(
             "tokenize",
             name,
@@ -125,7 +124,7 @@ def _keys(
     header = MappingHeader(
         owner=profile.principal("owner").name,
         key_id=settings.key,
-        epoch=epoch,
+        epoch=derived.epoch,
         name=name,
         classification=settings.classification,
         export_control=settings.export_control,

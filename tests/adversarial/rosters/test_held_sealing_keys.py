@@ -57,7 +57,7 @@ async def test_new_work_takes_no_epoch_that_has_ended_meanwhile(scene, tmp_path,
         elif work == "cipher":
             assert (await client.cipher("key-1", stock=0, **ABOUT)._new_keys(1))[0].epoch == 3
         elif work == "sealed file":
-            await fails(Reason.KEY_STATE, client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT))
+            assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).epoch == 3
         else:
             stated = await client.key("key-1")
             hold(monkeypatch, Connection, "unary", meanwhile)
@@ -82,7 +82,7 @@ async def test_nothing_is_sealed_to_the_key_of_a_replaced_committee(scene, tmp_p
         else:
             call = client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)
         hold(monkeypatch, asking, "_ask", meanwhile)
-        await fails(Reason.ROSTER, call)
+        await fails(Reason.QUORUM_RULE if work == "encrypt" else Reason.ROSTER, call)
 
 
 async def test_an_early_key_of_replaced_custodians_is_not_used(scene, monkeypatch):

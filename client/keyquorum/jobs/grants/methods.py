@@ -115,7 +115,7 @@ class GrantMethods:
             raise wrong("until", "a time in the future", until)
         for name in grant.outputs:
             check_name(name)
-        made = await self.add_grant(header, grant)
+        made = await self.add_grant(header, grant, stated=not legacy and identity is None)
         for gap in grant.gaps:
             _LOG.warning("warning: grant %s: %s", made.id, gap)
         return made
@@ -130,8 +130,13 @@ class GrantMethods:
         )
         return True
 
-    async def add_grant(self, header: DataSetHeader, grant: Grant, unless: Grant | None = None) -> GrantRecord:
-        """Sign a grant, list it in the ledger, and give it to the coordinator. It fails if ``unless`` was listed."""
+    async def add_grant(
+        self, header: DataSetHeader, grant: Grant, unless: Grant | None = None, *, stated: bool = False
+    ) -> GrantRecord:
+        """Sign a grant, list it in the ledger, and give it to the coordinator. It fails if ``unless`` was listed.
+
+        ``stated``: the custodians have just named the grantee's identity."""
+        roster = self._session.profile.roster
         owner, connection, listing = (
             await self._session.unlocked("owner"),
             self._session.connection("owner"),
@@ -147,6 +152,11 @@ class GrantMethods:
                 "ends wherever the new one is in force" if decided else "can still be used until the ledger has decided"
             )
             _LOG.warning("grant %s replaces grant %s, which %s", grant.id, each, ends)
+        # Stolen keys of an earlier roster could have named a thief's identity.
+        doubted = stated and not await self._session.still_trusts(roster, header.key_id)
+        if doubted and await self.fingerprint_of(grant.to) != grant.to_identity:
+            message = f"the present custodians state another identity of {grant.to}"
+            raise StateError(Reason.ROSTER, message, next_step="Try again.")
         request = sealing_pb2.AddGrantRequest(grant=grant.sign(owner.identity))
         try:
             ignored(await connection.unary(connection.sealing.AddGrant, request))

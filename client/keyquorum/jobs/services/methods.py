@@ -10,7 +10,7 @@ import secrets
 import shutil
 import tempfile
 from collections.abc import Collection, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -20,8 +20,8 @@ from keyquorum.cluster.asking import CLOCK_SKEW
 from keyquorum.cluster.heirs import is_own
 from keyquorum.cluster.keys import fetch_key
 from keyquorum.cluster.progress import ProgressCallback, silent
-from keyquorum.cluster.session import Session
-from keyquorum.data.listing import revocation_report
+from keyquorum.cluster.session import ChangedError, Session
+from keyquorum.data.listing import ledger_report, revocation_report
 from keyquorum.data.methods import DataMethods
 from keyquorum.data.notices import track
 from keyquorum.data.sealed.sealing import Sealer, describe
@@ -122,7 +122,10 @@ class ServiceMethods:
             if last is None or last.state == "ended":
                 raise wrong("until", f"an end date, because no version of {name} is confirmed to be in force", "none")
             until = last.not_after
-        made = await self._create(found, key, until, stored[0].replicas, follows)
+        try:
+            made = await self._create(found, key, until, stored[0].replicas, follows)
+        except ChangedError:  # with the same predecessors, so a revocation in between still stops it
+            made = await self._create(found, key, until, stored[0].replicas, follows)
         if listing is None:
             for each in stored:
                 await self.service_revoke(each.id)
@@ -159,7 +162,13 @@ class ServiceMethods:
             await listing.require_successor(manifest.service.name, revocation_id(subject(payload)), follows)
             decided = True
         # Stolen keys of an earlier roster could have endorsed the sealing key. The secrets are not sent yet.
-        await self._session.require_unchanged(to.roster, to.key_id, to.epoch)
+        try:
+            await self._session.require_unchanged(to.roster, to.key_id, to.epoch)
+        except ChangedError:
+            if listing is not None:
+                with suppress(KeyquorumError), ledger_report() as report:
+                    await listing.end(report, [revocation_id(subject(payload))], "the version that was not sent")
+            raise
         connection = self._session.connection("owner")
         request = pb.CreateServiceRequest(manifest=envelope, bundle=bundle, replicas=replicas)
         stored = await connection.unary(ServicesStub(connection.channel).Create, request)

@@ -1,0 +1,99 @@
+"""A rotation or a roster comes during a call. The call goes on, and uses nothing that has ended."""
+
+import asyncio
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.cluster import asking
+from keyquorum.cluster.progress import silent
+from keyquorum.data.sealed import opening
+from keyquorum.jobs import submit
+from keyquorum.jobs.grants.methods import GrantMethods
+from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.prepare import api
+from keyquorum.prepare.pipeline import KeySettings
+from keyquorum_core.errors import Reason
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, PASSPHRASE, connect, fails, job_folder, next_roster
+from tests.adversarial.rosters.test_held_sealing_keys import bobs_profile, folder, hold, older, rotate, scene, with_bob
+
+__all__ = ["folder", "older", "scene", "with_bob"]
+
+
+async def seen_rotation(scene, client):
+    await rotate(scene)
+    await client.key("key-1")
+
+
+@pytest.mark.parametrize("data_key", [False, True])
+async def test_an_encryption_goes_on(scene, tmp_path, monkeypatch, data_key):
+    await rotate(scene)
+    async with connect(scene) as client:
+        hold(monkeypatch, asking, "_ask", lambda: seen_rotation(scene, client))
+        assert (await client.encrypt("key-1", b"data", tmp_path / "out", data_key=data_key, **ABOUT)).epoch == 3
+
+
+async def test_an_update_goes_on(scene, folder, monkeypatch):
+    await rotate(scene)
+    async with connect(scene) as client:
+        await client.service_create(folder, key="key-1", until="1d")
+        hold(monkeypatch, ServiceListing, "service", lambda: seen_rotation(scene, client))
+        assert (await client.service_update(folder, until="2d")).epoch == 3
+        assert len(await (await ServiceListing.of(client._session)).services("model")) == 1
+
+
+async def test_a_delegates_job_goes_on(scene, tmp_path, monkeypatch):
+    async def late(*given):
+        monkeypatch.setattr(submit, "sealing_key_of", opening.sealing_key_of)
+        hold(monkeypatch, type(bob._session.connection()), "unary", lambda: seen_rotation(scene, bob))
+        return await opening.sealing_key_of(*given)
+
+    await rotate(scene)
+    async with connect(scene) as alice:
+        await alice.team_add("bob", until="1d", identity=scene.committee.folder / "bob.pub.json")
+    async with bobs_profile(scene, 'acts_for = "alice"\n') as bob:
+        monkeypatch.setattr(submit, "sealing_key_of", late)
+        assert (await bob.submit(job_folder(tmp_path / "job"), key="key-1")).job.manifest.epoch == 3
+
+
+async def test_prepare_takes_no_epoch_that_has_ended(scene, monkeypatch):
+    loop, settings = asyncio.get_running_loop(), KeySettings(key="key-1", classification=ABOUT["classification"])
+
+    def meanwhile():
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(seen_rotation(scene, client), loop))
+
+    await rotate(scene)
+    async with connect(scene) as client:
+        hold(monkeypatch, asking, "_ask", meanwhile)
+        keys = await asyncio.to_thread(api._keys, client.profile, PASSPHRASE, "people", settings, silent)
+        assert keys.header.epoch == 3
+
+
+@pytest.mark.parametrize("lie", [False, True])
+async def test_no_grant_goes_to_an_identity_that_only_earlier_custodians_state(scene, tmp_path, monkeypatch, lie):
+    async def meanwhile():
+        await next_roster(scene, rule={"at_least": 3})
+        await client.key("key-1")
+
+    await rotate(scene)
+    async with connect(scene) as client:
+        await client.encrypt("key-1", b"data", tmp_path / "out", **{**ABOUT, "name": "people"})
+        await client.data_push(tmp_path / "out")
+        stated = AsyncMock(side_effect=["ab" * 32, ("cd" if lie else "ab") * 32])
+        monkeypatch.setattr(GrantMethods, "fingerprint_of", stated)
+        hold(monkeypatch, GrantMethods, "_list", meanwhile)
+        call = client.grant_create("people", to="bob", until="1d", decrypt=True)
+        await (fails(Reason.ROSTER, call) if lie else call)
+
+
+async def test_a_renewed_roster_brings_back_no_ended_epoch(scene, monkeypatch):
+    async def meanwhile():
+        await seen_rotation(scene, client)
+        await next_roster(scene)
+        client.profile.advance([(scene.committee.folder / "roster.json").read_bytes()])
+
+    await rotate(scene)
+    async with connect(scene) as client:
+        hold(monkeypatch, asking, "_ask", meanwhile)
+        with await client.data_key("key-1", **ABOUT) as key:
+            assert key.epoch == 3
