@@ -107,7 +107,8 @@ def _keys(
 
     with Client(profile, passphrase=passphrase) as client:
         # Only without a number is it a request for new data, which no retired epoch serves.
-        if (epoch := settings.epoch) is None and not client.profile.roster.cluster_id:
+        epoch, pinned = settings.epoch, client.profile.roster
+        if epoch is None and not pinned.cluster_id:
             newest = client.key(settings.key)
             newest.require_confirmed()
             epoch = None if client.profile.roster.cluster_id else newest.epoch  # the look-up can bring a roster

@@ -44,6 +44,7 @@ def test_a_waiting_transfer_is_not_reported_as_cancelled(tmp_path, command):
         profile = SimpleNamespace(
             roster=c.roster,
             gap_after=lambda: 0,
+            follow_file=lambda: None,
             state_dir=tmp_path / "s",
             principal=lambda _: SimpleNamespace(actor="", name="hospital"),
         )

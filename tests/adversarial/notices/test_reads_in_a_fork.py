@@ -44,7 +44,10 @@ class Liar(Coordinator):
 
         connection = SimpleNamespace(channel=Mock(), unary=answer, clock=self.committee.clock)
         made = Changes(
-            connection, SimpleNamespace(roster=self.committee.roster, gap_after=lambda: 0, state_dir=Path(os.devnull))
+            connection,
+            SimpleNamespace(
+                roster=self.committee.roster, gap_after=lambda: 0, follow_file=lambda: None, state_dir=Path(os.devnull)
+            ),
         )
         made.enter = self.enter
         return made
