@@ -91,6 +91,8 @@ class NewestEpoch:
     async def require_usable(self, record: KeyRecord) -> None:
         """Raises as :meth:`Session.check_usable`, or cancels the job and raises :class:`OutdatedError`."""
         await self._session.check_usable(record)
+        if self._assumed is not None:  # the job gets no files before it has been confirmed, and checked here again
+            return
         try:
             await self._session.require_unchanged(self._roster, record.key_id, record.epoch)
         except StateError as error:
