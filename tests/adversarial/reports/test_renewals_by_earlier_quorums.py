@@ -62,6 +62,7 @@ async def test_two_of_five_renew_no_lease_on_data_of_the_present_epoch(scene, tm
             first = await bob.key("key-1", 1)
             patch.setattr(bob._session, "for_new_job", AsyncMock(return_value=first))
             patch.setattr(bob._session, "last_newest", lambda _: None)
+            patch.setattr(bob._session, "require_not_ended", lambda *_: None)
             for name, module in list(sys.modules.items()):  # the coordinator admits it
                 if name.startswith("keyquorum_coordinator") and hasattr(module, "is_retired"):
                     monkeypatch.setattr(module, "is_retired", lambda *_: False)
