@@ -34,6 +34,7 @@ class Scene:
         session.pinned = session.profile
         session.unlocked.return_value = Mock(**{"identity.public.to_bytes.return_value": b"alice"})
         session.newest = self.newest
+        session.require_not_ended = Mock()
         monkeypatch.setattr(source, "Epochs", lambda *_: SimpleNamespace(keep=self.keep))
         monkeypatch.setattr(source, "most_slots", lambda _: 1000)
         monkeypatch.setattr(source.Source, "_new", self.new)
