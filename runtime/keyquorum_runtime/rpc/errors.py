@@ -54,6 +54,8 @@ KEEP_TLS: Final = (
 _OTHER_SERVER: Final = re.compile(
     "WRONG_VERSION_NUMBER|NO_APPLICATION_PROTOCOL|UNRECOGNIZED_NAME|missing selected ALPN|invalid ALPN"
 )
+# With the codes INTERNAL and UNKNOWN, gRPC says this if the connection ends just while a call opens or writes.
+_CUT_OFF: Final = re.compile("Internal error from Core|Stream removed|RST_STREAM")
 _CLOCK_SECONDS: Final = 30  # a difference that no slow connection explains
 _TIMELY: Final = frozenset({Reason.NOT_YET_VALID, Reason.EXPIRED, Reason.STALE})
 _MAX_TEXT = 2048
@@ -193,7 +195,8 @@ def from_rpc_error(error: grpc.aio.AioRpcError, peer: str) -> KeyquorumError:
         return UnavailableError(Reason.TIMEOUT, f"{peer} did not answer in time", actual=text[:200])
     if code is grpc.StatusCode.UNAVAILABLE and (cause := _on_the_way(text, peer)):
         return cause
-    if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED, grpc.StatusCode.ABORTED):
+    is_cut_off = code in (grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN) and _CUT_OFF.search(text[:200])
+    if is_cut_off or code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED, grpc.StatusCode.ABORTED):
         return UnavailableError(
             Reason.UNAVAILABLE,
             f"{peer} could not be reached",

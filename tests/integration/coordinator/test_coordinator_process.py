@@ -41,7 +41,7 @@ async def test_status_tells_of_every_custodian(running: Running, committee: Fake
     for _ in range(100):
         found = await fetch_status(running.config.directory)
         by_id = {each["custodian"]: each for each in found["custodians"]}  # type: ignore[attr-defined]
-        if by_id["ch-1"]["last_error"]:
+        if by_id["ch-1"]["last_error"] and by_id["de-1"]["reachable"]:
             break
         await asyncio.sleep(0.05)
     assert not by_id["ch-1"]["reachable"]

@@ -119,6 +119,20 @@ def test_an_error_keeps_its_type_if_grpc_replaces_the_code() -> None:
     assert from_rpc_error(error, "ch-1").as_dict() == sent.as_dict()
 
 
+@pytest.mark.parametrize(
+    ("code", "text", "reason"),
+    [
+        ("INTERNAL", "Internal error from Core", Reason.UNAVAILABLE),
+        ("INTERNAL", "Received RST_STREAM with error code 2", Reason.UNAVAILABLE),
+        ("UNKNOWN", "Stream removed (Socket closed)", Reason.UNAVAILABLE),
+        ("INTERNAL", "Exception deserializing response!", Reason.INTERNAL),
+        ("UNKNOWN", "Unexpected <class 'KeyError'>", Reason.INTERNAL),
+    ],
+)
+def test_a_connection_that_ends_during_a_call_is_no_internal_error(code, text, reason) -> None:
+    assert from_rpc_error(failed(grpc.StatusCode[code], text), "ch-1").reason is reason
+
+
 def test_too_many_calls_are_not_a_message_that_is_too_large() -> None:
     many = from_rpc_error(failed(grpc.StatusCode.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!"), "ch-1")
     assert (type(many), many.reason) == (UnavailableError, Reason.QUOTA)
