@@ -7,6 +7,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 
 - ``quorum``: which sets of custodians may use a key, and which seeds each custodian holds
 - ``rule``: parses and evaluates quorum rules
+- ``rule_search``: finds the seeds and the smallest quorums of a rule
 - ``derivation``: derives keys from the answers of a quorum, and finds custodians that answered wrongly
 - ``agreement``: which custodians contradict each other, and what that proves
 - ``deciding``: which sets of custodians can decide something for everyone

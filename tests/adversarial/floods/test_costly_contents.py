@@ -92,7 +92,7 @@ async def test_a_repeated_content_counts_by_its_size(scene):
 
 async def test_the_coordinator_evaluates_no_rule_of_an_offered_certificate(scene, monkeypatch):
     scene.offers = [large_certificate("offered")]
-    monkeypatch.setattr(quorum, "_count_seeds", spy := Mock(wraps=quorum._count_seeds))
+    monkeypatch.setattr(quorum, "count_seeds", spy := Mock(wraps=quorum.count_seeds))
     await scene.changes.take_offers()
     assert not spy.called
 

@@ -60,7 +60,7 @@ def test_an_invented_quorum_rule_uses_no_memory(kind, monkeypatch):
     content = large_certificate(kind, "ch-1") if kind == "certificate" else large_roster(kind, 24, rule, "ch-1")
     before = sys.getallocatedblocks()
     with monkeypatch.context() as patch:
-        patch.setattr(quorum, "_count_seeds", lambda *_: pytest.fail("a reader has evaluated the rule"))
+        patch.setattr(quorum, "count_seeds", lambda *_: pytest.fail("a reader has evaluated the rule"))
         assert ledger.enter(any_leaf(content), content)[0] != "ok"
     with suppress(KeyquorumError):
         name_of(content)  # as a coordinator does with a custodian's offer
