@@ -6,7 +6,7 @@ import threading
 import time
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -132,3 +132,23 @@ async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(runn
     await asyncio.sleep(0.1)
     await alice.jobs.Cancel(jobs.CancelJobRequest(job_id=job))
     assert (await refusal(held.read())).retry_after == 1
+
+
+@pytest.mark.parametrize(("takes", "expected"), [(0, list(range(1, 61))), (5, [1, 36])])
+async def test_a_slow_check_of_a_stream_is_repeated_less_often(monkeypatch, takes, expected):
+    peer, clock, checks = guard.Peer("demo", "owner", "bob"), Mock(), []
+    clock.monotonic.return_value = 0
+
+    async def acting(*_, **__):
+        checks.append(clock.monotonic())
+        clock.monotonic.return_value += takes
+        return peer
+
+    monkeypatch.setattr(guard, "time", clock)
+    for name in ("_certified", "peer_of"):
+        monkeypatch.setattr(guard, name, lambda context: peer)
+    check = guard.Guard._repeated_check(Mock(_acting=acting), "Watch", Mock(invocation_metadata=tuple))
+    while clock.monotonic() < 60:
+        clock.monotonic.return_value += 1
+        await check()
+    assert checks == expected
