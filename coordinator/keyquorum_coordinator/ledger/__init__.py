@@ -6,6 +6,7 @@
 - ``signing_key``: the log's signing keys on disk
 - ``outbox``: leaves on their way from the coordinator's database into the log
 - ``changes``: enters changes, and collects statements about them
+- ``offers``: enters what custodians offer, at a limited pace
 - ``folder``: enters the changes in the folder of bulletins
 - ``contents``: the contents of changes
 - ``approval_requests``: finds the requests for approvals that concern an owner
@@ -14,9 +15,9 @@
 - ``stores``: where the log is kept
 - ``witnessing``: has checkpoints cosigned
 - ``restoring``: finds out that leaves were lost, and fetches them
-
-docs/adr/0012-order-of-writes-in-the-ledger.md explains the order of writes.
 - ``heirs``: who acts for an owner, after a transfer
 - ``teams``: delegations and issuers, as the custodians state them
 - ``team_ends``: when delegations end, for the calendar
+
+docs/adr/0012-order-of-writes-in-the-ledger.md explains the order of writes.
 """
