@@ -69,7 +69,7 @@ class Changes:
         self._clock = clock
         self._rosters_entered = asyncio.Event()
         self._rosters_valid = False
-        self._offers = Offers(contents, self.append, self._until_read)
+        self._offers = Offers(contents, self)
 
     def require_deciding(self) -> None:
         """Raises :class:`RefusedError` (``ROSTER``) unless the roster lets the ledger decide."""
@@ -229,7 +229,8 @@ class Changes:
         if decide:
             await self._witnesses.decide()
 
-    async def _until_read(self) -> None:
+    async def until_read(self) -> None:
+        """Wait until an honest custodian has read the newest leaves, or a few seconds."""
         await self._witnesses.show(to_one_honest=True)
 
     async def run(self, database: Database, roster_envelope: bytes) -> None:

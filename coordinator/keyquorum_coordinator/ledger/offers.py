@@ -9,8 +9,8 @@ from __future__ import annotations
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
-from typing import Final
+from collections.abc import Callable
+from typing import Final, Protocol
 
 import grpc.aio
 
@@ -31,19 +31,17 @@ _SAVED_SECONDS: Final = 30.0
 _log = logger()
 
 
-class Offers:
-    """``append`` enters a change. ``until_read`` returns when an honest custodian has read the newest leaves."""
+class _Ledger(Protocol):
+    async def append(self, content: bytes) -> None: ...
+    async def until_read(self) -> None: ...
 
-    def __init__(
-        self,
-        contents: Contents,
-        append: Callable[[bytes], Awaitable[None]],
-        until_read: Callable[[], Awaitable[None]],
-        timer: Callable[[], float] = time.monotonic,
-    ) -> None:
+
+class Offers:
+    """``timer`` returns seconds."""
+
+    def __init__(self, contents: Contents, ledger: _Ledger, timer: Callable[[], float] = time.monotonic) -> None:
         self._contents = contents
-        self._append = append
-        self._until_read = until_read
+        self._ledger = ledger
         self._timer = timer
         self._round_trip = math.inf
         self._rests_until: dict[str, float] = {}
@@ -74,16 +72,16 @@ class Offers:
                 return
             position, content = offers.popleft()
             if not await self._contents.keep_offered(content, custodian, position):
-                await self._append(content)
+                await self._ledger.append(content)
                 continue
             if is_first:  # neither the network nor earlier changes are this custodian's fault
                 began, is_first = self._timer(), False
-                await self._until_read()
+                await self._ledger.until_read()
                 self._round_trip = min(self._round_trip, self._timer() - began)
-            await self._append(content)
+            await self._ledger.append(content)
             began = self._timer()
             try:
-                await self._until_read()
+                await self._ledger.until_read()
             finally:
                 self._charge(custodian, self._timer() - began - self._round_trip)
 

@@ -305,9 +305,9 @@ async def test_repeated_offers_count_for_the_quota(scene, monkeypatch):
 
     answers(monkeypatch, "ledger_copies", Newest=newest)
     monkeypatch.setattr(contents, "_DAILY", 20 * len(offer))
-    monkeypatch.setattr(changes._offers, "_append", append := AsyncMock(wraps=changes.append))
+    monkeypatch.setattr(changes, "append", AsyncMock(wraps=changes.append))
     await changes.take_offers()
-    assert 0 < append.await_count < 200
+    assert 0 < changes.append.await_count < 200
 
 
 async def test_endorsements_of_unknown_epochs_are_not_stored(scene, monkeypatch):

@@ -28,7 +28,7 @@ class Readers:
     def __init__(self, round_trip=0.2):
         self.now, self.unread, self.round_trip = 0.0, 0.0, round_trip
         self.entered, self.spent, self.numbers = Counter(), Counter(), count()
-        self.offers = Offers(self, self.append, self.until_read, lambda: self.now)
+        self.offers = Offers(self, self, lambda: self.now)
 
     async def keep_offered(self, content, custodian, position):
         return True
@@ -90,8 +90,8 @@ async def test_the_time_is_that_of_an_honest_custodian(first):
 
 
 async def test_real_custodians_read_each_offer_before_the_next_one_enters(scene, monkeypatch):
-    offers, unread = scene.running.server.changes._offers, []
-    flood, append = [strangers_transfer(scene.committee) for _ in range(3)], offers._append
+    changes, unread = scene.running.server.changes, []
+    flood, append = [strangers_transfer(scene.committee) for _ in range(3)], changes.append
 
     def is_unread(content):
         return all(node.changes.index_of(name_of(content).digest) is None for node in scene.committee.nodes.values())
@@ -101,7 +101,7 @@ async def test_real_custodians_read_each_offer_before_the_next_one_enters(scene,
             unread.append(sum(map(is_unread, flood)))
         await append(content)
 
-    monkeypatch.setattr(offers, "_append", counting)
+    monkeypatch.setattr(changes, "append", counting)
     liar = SimpleNamespace(Newest=AsyncMock(return_value=NewestResponse(offers=flood)))
-    await offers.take(SimpleNamespace(id="ch-1", ledger_copies=liar))
+    await changes._offers.take(SimpleNamespace(id="ch-1", ledger_copies=liar))
     assert unread == [3, 2, 1]
