@@ -27,6 +27,7 @@ __all__ = [
     "Part",
     "PartsReader",
     "Report",
+    "WarningReader",
     "absence_outcome",
     "in_words",
     "left_open",
@@ -232,6 +233,26 @@ class PartsReader:
         if digest := self.report.last_decided:
             with self.report.attempt():
                 reading = await self.changes.after(digest).read(topics, contents=contents)
+        return reading
+
+
+@dataclass(slots=True)
+class WarningReader:
+    """For a command that enters nothing, and relies on what the ledger lacks. A stale quorum could hide ``what``, so
+    this warns once unless all custodians agree on every reading."""
+
+    changes: Changes
+    what: str
+    _has_warned: bool = False
+
+    async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
+        reading = await self.changes.read(topics, contents=contents)
+        if not self._has_warned and not _is_unanimous(reading.statements):
+            self._has_warned = True
+            _LOG.warning(
+                "warning: not all custodians answer alike, so %s may be hidden. Repeat the command when they do",
+                self.what,
+            )
         return reading
 
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-__all__ = ["collecting_warnings"]
+__all__ = ["collecting_warnings", "pass_on"]
 
 _MOST: Final = 20  # a task that a request has started can go on for a long time
 _COLLECTED: Final = ContextVar[list[str] | None]("collected warnings", default=None)
@@ -23,6 +23,12 @@ def collecting_warnings() -> Iterator[list[str]]:
         yield found
     finally:
         _COLLECTED.reset(token)
+
+
+def pass_on(warnings: list[str]) -> None:
+    """Give this request the warnings that another block has collected."""
+    if (found := _COLLECTED.get()) is not None:
+        found += [each for each in warnings if each not in found]
 
 
 def _collect(record: logging.LogRecord) -> bool:

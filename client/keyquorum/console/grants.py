@@ -50,7 +50,7 @@ class GrantPages:
             raise wrong("the decision", "approve or refuse", decision)
         self._say(printable(f"The browser asks to {decision}: {item}"))
         if decision == "approve":
-            await client.grant_approve(item, form.get("digest", ""), review_outputs="review_outputs" in form)
-        else:
-            await client.grant_refuse(item, form.get("reason", ""))
-        return render("decided", item=item, decision=decision)
+            done = await client.grant_approve(item, form.get("digest", ""), review_outputs="review_outputs" in form)
+            return render("decided", item=item, state=done.state)
+        await client.grant_refuse(item, form.get("reason", ""))
+        return render("decided", item=item, state="refused")

@@ -16,6 +16,7 @@ from starlette.responses import Response
 from keyquorum.cluster.arguments import seconds, wrong
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback
+from keyquorum.cluster.warned import pass_on
 from keyquorum.console.background import Work
 from keyquorum.console.caller import Caller, ConsoleClient
 from keyquorum.console.rendering import render
@@ -88,6 +89,7 @@ class KeyOrders:
         await work.wait(_PATIENCE)
         if work.error is not None:
             self._orders.pop((kind, key_id), None)
+            pass_on(work.warnings)
             raise work.error
 
     async def close(self) -> None:

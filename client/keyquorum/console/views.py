@@ -12,6 +12,7 @@ from starlette.responses import Response
 from keyquorum.console.caller import Caller
 from keyquorum.console.followed_jobs import Following
 from keyquorum.console.rendering import render
+from keyquorum_core.datasets.review import is_held
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
 __all__ = ["Views"]
@@ -79,7 +80,8 @@ class Views:
     async def job(self, request: Request) -> Response:
         client = await self._caller.client()
         job = await client.job(request.path_params["id"])
-        return render("job", job=job, seen=await self._following.look(client, job))
+        seen = await self._following.look(client, job)
+        return render("job", job=job, seen=seen, held=seen.result is not None and is_held(seen.result.statement))
 
     async def certificates(self, request: Request) -> Response:
         profile = (await self._caller.client()).profile

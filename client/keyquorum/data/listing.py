@@ -10,7 +10,8 @@ from typing import Final, Self, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading, is_certain
 from keyquorum.cluster.heirs import givers, inherited_identities
-from keyquorum.cluster.report import Needs, PartsReader, Report
+from keyquorum.cluster.one_reading import Reader
+from keyquorum.cluster.report import Needs, PartsReader, Report, WarningReader
 from keyquorum.cluster.session import Session
 from keyquorum.data.meaning import (
     data_set_in,
@@ -202,14 +203,15 @@ class Listing:
     async def grants_to(self, data: str, to: str) -> list[ListedGrant]:
         """The grants to this owner that may not have ended, of the data set with this name or digest."""
         found = list[ListedGrant]()
-        for identity in (self._owner.owner_identity, *await self._inherited()):
+        reader = WarningReader(self._changes, f"a recent grant to {to}")
+        for identity in (self._owner.owner_identity, *await self._inherited(reader)):
             topic = data_set_topic(identity, self._owner.name, data)
             if SHA256_HEX.fullmatch(data):
                 # The coordinator could deny that it has this data set. The change of this mark has its name.
-                if (listing := await data_set_in(self._changes, granted(identity, data, to))) is None:
+                if (listing := await data_set_in(reader, granted(identity, data, to))) is None:
                     continue
                 topic = listing.topic
-            reading = await self._changes.read([topic], contents=True)
+            reading = await reader.read([topic], contents=True)
             stated = [reading.statements.newest(topic)]
             if not is_certain(reading.statements, topic):
                 stated.append(reading.statements.decided(topic))
@@ -283,7 +285,7 @@ class Listing:
             raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=step)
         return DataSetValue(owner=about.owner, identity=about.owner_identity, name=about.name, digest="")
 
-    async def _inherited(self, reader: PartsReader | None = None) -> list[PublicIdentity]:
+    async def _inherited(self, reader: Reader | None = None) -> list[PublicIdentity]:
         return await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
 
     async def _inherited_for(self, report: Report, entering: asyncio.Task[None] | None = None) -> list[PublicIdentity]:

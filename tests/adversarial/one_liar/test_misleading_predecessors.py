@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.admin.inbox.planning import _serves_as
+from keyquorum.cli.operators import cluster_plan
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -44,6 +45,17 @@ def test_new_dates_do_not_hide_the_return_of_a_revoked_policy(scene, monkeypatch
     with scene.custodian("ch-1") as node:
         node.gate.require_policy()
     assert ["is REVOKED" in each for each in read] == [True, True], read
+
+
+def test_a_plan_warns_unless_it_replaces_a_revoked_policy(scene, monkeypatch):
+    last = revoke(scene, "policy", CUSTODIANS_POLICY)
+    stated(scene, monkeypatch)
+    inbox = scene.inbox("quinn")
+    monkeypatch.setattr(type(inbox), "outcomes", lambda *_, **__: {})
+    for planned, warnings in (([], 1), ([last], 0)):
+        monkeypatch.setattr(cluster_plan.output, "note", (notes := []).append)
+        cluster_plan._unchanged(inbox, inbox.view(), planned)
+        assert sum(f"revocations names {last.title}" in each for each in notes) == warnings
 
 
 def test_new_dates_do_not_hide_the_return_of_a_revoked_roster(scene, monkeypatch):

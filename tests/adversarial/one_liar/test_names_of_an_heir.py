@@ -93,6 +93,7 @@ async def test_an_approved_result_is_not_refused_under_an_heirs_other_name(owner
     """The held result is a stand-in."""
     review = MagicMock(digest="0" * 64, request=None)
     review.__enter__.return_value = review
+    review.manifest = owners.committee.manifest()
     monkeypatch.setattr(ReviewMethods, "grant_review", AsyncMock(return_value=review))
     monkeypatch.setattr(ReviewMethods, "_held_outcome", AsyncMock(return_value=(MagicMock(), [])))
     monkeypatch.setattr(ReviewMethods, "_decide", AsyncMock())

@@ -345,6 +345,7 @@ def test_an_heirs_approval_names_the_grant_that_it_has_listed(scene, monkeypatch
     review.terms = Mock(not_after=gate.START + 9999, outputs={}, runs=1, review_outputs=False)
     session = session_of(scene, scene.heir, header)
     session.connection("owner").sealing = Mock()
+    session.still_trusts = AsyncMock(return_value=True)
     methods = ReviewMethods(session)
     monkeypatch.setattr(methods, "grant_review", AsyncMock(return_value=review))
     monkeypatch.setattr(methods, "_decide", AsyncMock())

@@ -152,6 +152,16 @@ def test_under_limits_a_failed_job_delivers_no_file_even_after_review(room):
     with refused(Reason.JOB_FAILED, room.lab.result, job).result as result:
         assert (result.exit_code, len(result.files), b"Patient" in result.log) == (1, 0, False)
 
+    async def page():
+        async with console_of(room.running.layout.profile, PASSPHRASE) as console, asyncio.timeout(60):
+            while True:
+                if "<h2>Outcome" in (text := (await console.http.get(f"/view/jobs/{job}")).text):
+                    return text
+                await asyncio.sleep(0.2)
+
+    shown = asyncio.run(page())
+    assert (">held<" in shown, "exit code" in shown) == (True, False)
+
 
 def test_with_two_data_owners_each_needs_the_others_consent_and_the_grantee_needs_both(room):
     lab, ward, clinic, digests = room.lab, room.ward, room.clinic, room.digests

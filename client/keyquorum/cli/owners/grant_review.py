@@ -196,7 +196,8 @@ def _present(client: Client, found: Review, *, review_outputs: bool) -> None:
     answer = typer.prompt("approve, refuse or skip", default="skip") if sys.stdin and sys.stdin.isatty() else "skip"
     if answer == "approve":
         done = client.grant_approve(found.id, found.digest, review_outputs=review_outputs)
-        output.line(f"approved: grant {done.answer}" if done.answer else f"approved: {found.sender} gets your share")
+        effect = f"grant {done.answer}" if done.answer else f"{found.sender} gets your share"
+        output.line(f"{done.state}: {effect}")
     elif answer == "refuse":
         client.grant_refuse(found.id, typer.prompt("reason"))
         output.line("refused")

@@ -28,6 +28,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.bundle_names import check_name
+from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import sealing_pb2
 from keyquorum_runtime.rpc.claimed import ignored, shown
 
@@ -115,7 +116,8 @@ class GrantMethods:
             raise wrong("until", "a time in the future", until)
         for name in grant.outputs:
             check_name(name)
-        made = await self.add_grant(header, grant, stated=not legacy and identity is None)
+        stated_by = self._session.profile.roster if not legacy and identity is None else None
+        made = await self.add_grant(header, grant, stated_by=stated_by)
         for gap in grant.gaps:
             _LOG.warning("warning: grant %s: %s", made.id, gap)
         return made
@@ -131,12 +133,11 @@ class GrantMethods:
         return True
 
     async def add_grant(
-        self, header: DataSetHeader, grant: Grant, unless: Grant | None = None, *, stated: bool = False
+        self, header: DataSetHeader, grant: Grant, unless: Grant | None = None, *, stated_by: Roster | None = None
     ) -> GrantRecord:
         """Sign a grant, list it in the ledger, and give it to the coordinator. It fails if ``unless`` was listed.
 
-        ``stated``: the custodians have just named the grantee's identity."""
-        roster = self._session.profile.roster
+        ``stated_by`` is the roster whose custodians have named the grantee's identity."""
         owner, connection, listing = (
             await self._session.unlocked("owner"),
             self._session.connection("owner"),
@@ -153,7 +154,7 @@ class GrantMethods:
             )
             _LOG.warning("grant %s replaces grant %s, which %s", grant.id, each, ends)
         # Stolen keys of an earlier roster could have named a thief's identity.
-        doubted = stated and not await self._session.still_trusts(roster, header.key_id)
+        doubted = stated_by is not None and not await self._session.still_trusts(stated_by, header.key_id)
         if doubted and await self.fingerprint_of(grant.to) != grant.to_identity:
             message = f"the present custodians state another identity of {grant.to}"
             raise StateError(Reason.ROSTER, message, next_step="Try again.")

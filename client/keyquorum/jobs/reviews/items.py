@@ -38,7 +38,8 @@ class ReviewItem:
     """A ``request`` or a held ``result``, from ``sender`` to the data's ``owner``, as the coordinator lists it.
 
     ``state`` is ``waiting``, ``approved`` or ``refused``. For the caller's own requests, the owner's signature is
-    verified, and ``answer`` is the grant's id or the reason of the refusal.
+    verified, and ``answer`` is the grant's id or the reason of the refusal. An approval returns ``pending`` if the
+    ledger has not decided its grant yet.
     """
 
     id: str

@@ -42,7 +42,7 @@ from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.bundle_names import check_name
-from keyquorum_core.job.manifest import peek_manifest
+from keyquorum_core.job.manifest import Manifest, peek_manifest
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import reviews_pb2 as pb
 from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsStub
@@ -120,6 +120,9 @@ class ReviewMethods:
             sealed, size, sha256 = await asyncio.to_thread(
                 write_code, file, found, draft.manifest, terms, cluster, owner_identity, hpke
             )
+            # The coordinator could delay this call until the identity, or the roster that has stated it, has ended.
+            if identity is None:
+                await self._require_present(owner, owner_identity)
             request = GrantRequest(
                 cluster=cluster,
                 sender=me.name,
@@ -187,7 +190,7 @@ class ReviewMethods:
         ``review_outputs`` adds the review of results to a request that lacks it. Raises ``DIGEST`` if the item is not
         the one that you reviewed.
         """
-        me = await self._session.unlocked("owner")
+        me, roster = await self._session.unlocked("owner"), self._session.profile.roster
         with await self.grant_review(item_id) as review:
             # The coordinator could show one data set or attempt, and present another for the signature.
             if review.digest != digest:
@@ -198,7 +201,7 @@ class ReviewMethods:
                     actual=review.digest,
                     next_step=f"Read it again: keyquorum grant review {item_id}",
                 )
-        request, terms, answer = review.request, review.terms, ""
+        request, terms, state, answer = review.request, review.terms, "approved", ""
         if request is not None and terms is not None:
             self._require_timely(request, terms)
             # Nothing here is random or the present time. Otherwise the coordinator could report a failure, and get
@@ -220,14 +223,18 @@ class ReviewMethods:
             )
             other = replace(granted, review_outputs=b"" if granted.review_outputs else me.recipient.public)
             header = await find_data(self._session, review.data_sha256)
+            made = await self._grants.add_grant(header, granted, other, stated_by=roster)
             # An heir's grant also names its signer, so it has another id.
-            answer = (await self._grants.add_grant(header, granted, other)).id
+            answer = made.id
+            if made.state == "pending":
+                state = made.state
             await self._decide(item_id, request.digest, request.sender, request.sender_hpke, True, answer.encode())
         elif review.lock is not None:
             share = review.lock.shares(me.identity.public, me.recipient, me.name)[review.sender]
+            await self._require_present_submitter(review.manifest)
             await asyncio.to_thread(self._note_approval, item_id)
             await self._decide(item_id, review.digest, review.sender, review.manifest.owner_hpke, True, share)
-        return ReviewItem(item_id, review.kind, review.sender, me.name, "approved", answer)
+        return ReviewItem(item_id, review.kind, review.sender, me.name, state, answer)
 
     async def grant_refuse(self, item_id: str, reason: str) -> None:
         """Refuse a request or a held result. Only its sender can read ``reason``.
@@ -242,6 +249,11 @@ class ReviewMethods:
             outcome, _ = await self._held_outcome(item_id)
             subject = outcome.statement.artifacts["result"].sha256
             to, hpke = outcome.manifest.owner, outcome.manifest.owner_hpke
+            try:
+                await self._require_present_submitter(outcome.manifest)
+            except RefusedError:  # the reason could quote the result
+                hpke = b""
+                _LOG.warning("warning: custodians do not confirm this identity of %s, so it gets no reason", to)
         else:
             request = await self._request_to_me(item_id)
             subject, to, hpke = request.digest, request.sender, request.sender_hpke
@@ -262,6 +274,7 @@ class ReviewMethods:
         if to not in others:
             raise wrong("to", f"another reviewer of this result: {', '.join(others) or 'none'}", to)
         share = lock.shares(me.identity.public, me.recipient, me.name)[to]
+        await self._require_present(to, others[to].identity)
         await self._decide(job_id, outcome.statement.artifacts["result"].sha256, to, others[to].hpke, True, share)
 
     async def grant_uses(
@@ -333,6 +346,26 @@ class ReviewMethods:
         if signer != known:
             why = f"{request.sender} did not sign this request"
             raise RefusedError(Reason.UNKNOWN_OWNER, why, expected=known, actual=signer)
+
+    async def _require_present_submitter(self, manifest: Manifest) -> None:
+        await self._require_present(manifest.owner, manifest.owner_identity)
+        if manifest.delegate is not None and not manifest.delegate.issuer:
+            await self._require_present(manifest.delegate.name, manifest.delegate.identity)
+
+    async def _require_present(self, name: str, identity: PublicIdentity) -> None:
+        """The last check before a secret goes to an owner. A revoked or replaced identity may be a thief's."""
+        if (changes := self._session.changes("owner")) is None:
+            return
+        statements = (await changes.about_owner(name)).statements
+        present = statements.agreed(f"the identity of {name}", lambda each: each.owner_fingerprint)
+        if present != identity.fingerprint:
+            raise RefusedError(
+                Reason.UNKNOWN_OWNER,
+                f"this identity of {name} was revoked, removed or replaced, so nothing was sent to it",
+                expected=present or "none",
+                actual=identity.fingerprint,
+                next_step=f"Begin again with a new request, once {name} has a valid identity.",
+            )
 
     async def _is_from_sender(self, request: GrantRequest) -> bool:
         """Raises the coordinator's errors, which could otherwise make a real request look forged."""
