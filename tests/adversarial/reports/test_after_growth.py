@@ -243,7 +243,9 @@ async def test_no_new_work_before_the_renewal(scene, tmp_path):
             client.data_key("key-1", **ABOUT),
             client.age_recipient("key-1", **ABOUT),
             client.key_export("key-1"),
-            asyncio.to_thread(prepare._keys, client.profile, PASSPHRASE, "n", Mock(epoch=None, key="key-1"), Mock()),
+            asyncio.to_thread(
+                prepare._keys, client.profile, PASSPHRASE, "n", Mock(epoch=None, key="key-1", key_check=""), Mock()
+            ),
         ):
             with pytest.raises(KeyquorumError, match="another committee"):
                 await call

@@ -153,7 +153,8 @@ def test_under_limits_a_failed_job_delivers_no_file_even_after_review(room):
         assert (result.exit_code, len(result.files), b"Patient" in result.log) == (1, 0, False)
 
     async def page():
-        async with console_of(room.running.layout.profile, PASSPHRASE) as console, asyncio.timeout(60):
+        layout = room.running.layout
+        async with console_of(layout.profile, layout.owner_passphrase.read_text()) as console, asyncio.timeout(60):
             while True:
                 if "<h2>Outcome" in (text := (await console.http.get(f"/view/jobs/{job}")).text):
                     return text
