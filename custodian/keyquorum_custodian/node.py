@@ -448,7 +448,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         clock=clock,
     )
     waiting.signer[Notice.KIND] = notices.known_signer
-    following = Following(ceremony_seat, notices.keep_entered)
+    following = Following(ceremony_seat, notices.keep_entered, reader.trusts_log)
     reader.changes.listeners.append(following)
     consents = OpenConsents(ceremony_seat)
     reader.changes.offers.append(consents.offers)

@@ -221,9 +221,10 @@ class Destroying:
                 stored[where] = peek_certificate(row.certificate).digest
         for (key_id, epoch), digest in stored.items():
             name = f"{key_id}/{epoch}"
-            imports = seat.changes.restricting(old_epoch(name))
+            # A restored custodian can keep an import that stolen keys have signed, so only this log counts.
+            imported = seat.changes.newest(old_epoch(name))
             # A quorum has listed it as erased, so an honest custodian had the consents of all.
-            if any(each.means == f"{name}/{digest}" for each in imports):
+            if imported is not None and imported.means == f"{name}/{digest}":
                 seat.epochs.remove(key_id, epoch)
                 self._erase(key_id, epoch, None)
                 with contextlib.suppress(StateError):  # as in `carry_out`

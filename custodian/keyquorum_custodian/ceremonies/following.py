@@ -33,10 +33,13 @@ class Following:
     """A listener for the ledger's changes; used from the keystore's thread.
 
     ``keep`` stores a notice. It also gets the leaf, a unix time at which the ledger did not have it yet or 0, and
-    whether it is decided.
+    whether it is decided. Nothing is applied until ``trusts_log`` returns true.
     """
 
-    def __init__(self, seat: CeremonySeat, keep: Callable[[Notice, int, int, bool], None]) -> None:
+    def __init__(
+        self, seat: CeremonySeat, keep: Callable[[Notice, int, int, bool], None], trusts_log: Callable[[], bool]
+    ) -> None:
+        self._trusts_log = trusts_log
         self._seat = seat
         self._keep = keep
         self._restricted = 0
@@ -47,6 +50,9 @@ class Following:
     def __call__(self) -> None:
         """Apply what is new. Each part can be repeated after a crash. Raises ``STORAGE``, and ``UNAVAILABLE`` while a
         release uses an epoch that must be erased."""
+        # A log could go back to a roster whose keys are stolen, and retire or erase every epoch with them.
+        if not self._trusts_log():
+            return
         changes = self._seat.changes
         followed = changes.keys_followed
         for kind, change in changes.valid(

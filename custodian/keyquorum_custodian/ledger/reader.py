@@ -43,6 +43,8 @@ class Transitions(Protocol):
 
     def require(self) -> None: ...
 
+    def trusts_log(self) -> bool: ...
+
     def decided(self, read: int, accepted: int) -> int: ...
 
 
@@ -122,7 +124,17 @@ class Reader:
             )
         # A new log could leave out what the old one had.
         if self.transitions is not None:
-            self.transitions.require()
+            was_trusted = self.trusts_log()
+            try:
+                self.transitions.require()
+            finally:
+                # The restrictions that have waited must apply before this custodian serves.
+                if not was_trusted and self.trusts_log():
+                    self._tell()
+
+    def trusts_log(self) -> bool:
+        """Whether undecided changes may have effects that outlast this log. Until then, nothing is released."""
+        return self.transitions is None or self.transitions.trusts_log()
 
     def require_current(self, now: int) -> None:
         """If the ledger decides, raises ``LEDGER_UNWITNESSED`` unless this custodian would know of a decided change.

@@ -493,7 +493,9 @@ class Witness:
         now = int(self._clock())
         text = known.note.partition(b"\n\n")[0]
         evidence = H("keyquorum/v1/ledger-alarm", kind.encode(), text, shown.checkpoint.text())
-        if self._store.raise_alarm(kind, evidence, known.note, shown.encode(), now):
+        # The log could sign any number of forks, and the admin would have to clear each one.
+        is_open = any(each.kind == kind for each in self._open_alarms)
+        if not is_open and self._store.raise_alarm(kind, evidence, known.note, shown.encode(), now):
             self._read_alarms()
             self._on_alarm(self._open_alarms[-1])
         theirs = shown.checkpoint
@@ -504,7 +506,7 @@ class Witness:
             else "this custodian cosigned a larger tree than the one on its disk: the disk was set back",
             expected=f"size {known.size}, root {known.root.hex()}",
             actual=f"size {theirs.size}, root {theirs.root.hex()}",
-            next_step="This custodian stored both. Its admin must run `keyquorum-custodian ledger alarms`.",
+            next_step="This custodian has stored an alarm. Its admin must run `keyquorum-custodian ledger alarms`.",
             details={"alarm": kind, "evidence": evidence.hex()},
         )
 

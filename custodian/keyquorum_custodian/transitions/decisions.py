@@ -99,6 +99,13 @@ class Decisions:
         self._new_log.require()
         self._vouchers.advance(self._inherited)
 
+    def trusts_log(self) -> bool:
+        """Whether this custodian knows that the log does not go back behind its decisions."""
+        if not self._new_log.accepted:
+            return False
+        # A restored custodian has seeds, but has forgotten which rosters were decided.
+        return self._restore_state.mark is None or self._changes.stated_size > 0
+
     def decided(self, read: int, accepted: int) -> int:
         """How many of the ``read`` leaves are decided. Also proposes the decision time."""
         size, sizes = self._changes.decided_size, {**self._vouchers.sizes, self._me: read}

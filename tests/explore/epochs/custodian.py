@@ -127,7 +127,7 @@ class Custodians:
                     for offset, content in enumerate(log[position]):
                         node.changes.apply(position * _LEAVES + offset, _leaf_of(content, NOW), content)
             node.changes.decided_size = decided * _LEAVES
-            Following(node.seat, lambda *_: None)()
+            Following(node.seat, lambda *_: None, lambda: True)()
 
         return self._after(replace(disk, log=log, decided=decided), step, may_refuse=False)
 

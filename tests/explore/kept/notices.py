@@ -65,7 +65,7 @@ class _Keeper(Custodian):
         notices = DataNotices(self.disk, control, **unused, members=members, ledger_decides=True, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase
         seat = SimpleNamespace(changes=self.changes, keystore=self.disk, now=lambda: NOW)
-        self.changes.listeners.append(Following(seat, notices.keep_entered))
+        self.changes.listeners.append(Following(seat, notices.keep_entered, lambda: True))
 
     def _erase(self, *_) -> None:
         """The first thing that :meth:`Destroying.carry_out` asks for once it will erase."""

@@ -1,0 +1,107 @@
+"""Promise: a log that a custodian has no reason to trust leaves nothing behind that keeps it from serving."""
+
+from contextlib import suppress
+
+from keyquorum_core.encoding.members import write_members
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.legacy.epoch_lists import KIND, OldEpochs
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_custodian.transitions.requests import Requests
+from tests.adversarial.ledger.test_continuations import last
+from tests.adversarial.promises.test_epochs_in_the_ledger import cancellation, committee, epochs
+from tests.adversarial.transitions.test_decided_changes_stay import continue_honestly
+from tests.support.ceremonies import Make, certificate_of
+from tests.support.renewing import renew
+from tests.support.scenes.changes import enter
+from tests.support.scenes.restoring import wreck_and_restore
+from tests.support.scenes.transitions import continue_log, enter_offers, knowing_decided, vouch
+
+__all__ = ["committee"]
+
+
+def refuse_and_continue(c, changes, *contents):
+    """All custodians refuse a log with these contents. Then the real one is continued. No admin approves anything."""
+    real = c.ledger
+    continue_log(c, last(real), changes, entered=False)
+    for each in contents:
+        c.ledger.enter(each)
+    assert set(vouch(c)) == set(c.ids)
+    c.ledger = real
+    continue_honestly(c, c.roster_envelope)
+
+
+def test_a_cancelled_certificate_in_a_refused_log_retires_no_epoch(committee):
+    c, before = committee, dict(committee.ledger.contents)
+    make = Make.rotate(c, "key-1").confirm()
+    enter(c, cancelled := cancellation(c, make.id))
+    assert knowing_decided(c, cancelled) == set(c.ids)
+    refuse_and_continue(c, before, make.certificate)
+    assert {epochs(c, name)[-1] for name in c.ids} == {(1, "active")}
+
+
+def false_lists(c, number):
+    """An import that calls this epoch erased. The attacker takes each key after the one before it is replaced."""
+    first, now, lists = c.roster, int(c.clock()), []
+    entry = f"key-1/{number}/{certificate_of(c, 'key-1', number)[1].digest}"
+    for name in c.ids:
+        body = write_members(OldEpochs(name, first.digest, (entry,)))
+        change = Bulletin(first.cluster, KIND, 1, now, now + 1, body, cluster_id=first.cluster_id)
+        lists.append(sign_bulletin(change, [c.nodes[name].identity]))
+        renew(c, name)
+        c.ledger.enter(c.roster_envelope)
+        enter_offers(c, name)
+        assert not vouch(c)
+        assert knowing_decided(c, c.roster_envelope) == set(c.ids)
+    return lists
+
+
+def test_replaced_keys_erase_no_epoch_in_a_refused_log(committee):
+    c, before = committee, dict(committee.ledger.contents)
+    enter_offers(c, *c.ids)
+    enter(c, Make.rotate(c, "key-1").confirm().certificate)
+    refuse_and_continue(c, before, *false_lists(c, 2))
+    assert {epochs(c, name)[-1] for name in c.ids} == {(2, "active")}
+
+
+def test_replaced_keys_erase_no_epoch_at_a_restored_custodian(committee, monkeypatch):
+    c, before = committee, dict(committee.ledger.contents)
+    enter_offers(c, *c.ids)
+    lists, real = false_lists(c, 1), c.ledger
+    wreck_and_restore(c, "ch-1")
+    real.enter(c.roster_envelope)
+    continue_log(c, last(real, real.size - 1), before, entered=False)
+    vouch(c)
+    c.nodes["ch-1"].reader.require_complete()
+    for each in lists:
+        c.ledger.enter(each)
+    vouch(c)
+    assert epochs(c) == [(1, "active")]
+
+    # It keeps the false import beside the next log.
+    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+    real.signer, c.ledger = c.ledger.signer, real
+    real.enter(c.roster_envelope)
+    continue_log(c, last(real), real.contents)
+    c.nodes["ch-1"].witness.update(c.ledger.update(0))
+    c.nodes["ch-1"].reader.require_complete()
+    vouch(c)
+    assert "ch-1" in knowing_decided(c, c.roster_envelope)
+    assert epochs(c) == [(1, "active")]
+
+
+def test_a_certificate_restricts_as_soon_as_its_log_is_accepted(committee):
+    c = committee
+    certificate = Make.rotate(c, "key-1").confirm().certificate
+    continue_log(c, last(c.ledger), c.ledger.contents, entered=False)
+    c.ledger.enter(certificate)
+    assert not vouch(c, ["ch-1"])
+    assert epochs(c) == [(1, "retired")]
+
+
+def test_a_forking_log_leaves_one_alarm_to_clear(committee):
+    log, witness = committee.ledger, committee.nodes["ch-1"].witness
+    for number in range(20):
+        forked = log.signer.sign(witness.size, bytes([number]) * 32, committee.clock.now)
+        with suppress(KeyquorumError):
+            witness.cosign(witness.size, (), forked.encode())
+    assert len(witness.open_alarms) == 1
