@@ -137,8 +137,11 @@ class TransferMethods:
         a new identity with your own name.
         """
         value = replace(await self._own(), heir=to, heir_fingerprint=await self._heir(to, identity))
+        roster = self._session.profile.roster
         signer = (await self._session.unlocked("owner")).identity
-        return await self._enter("owner", sign_bulletin(await self._change(value, PATIENCE), [signer]))
+        change = await self._change(value, PATIENCE)
+        self._session.require_same_custodians(roster)  # stolen keys of earlier ones could have named a thief
+        return await self._enter("owner", sign_bulletin(change, [signer]))
 
     async def order_transfer(
         self,
@@ -158,6 +161,7 @@ class TransferMethods:
         """
         check(PRINCIPAL, owner, "owner name")
         heir = "" if to is None else await self._heir(to, identity)
+        roster = self._session.profile.roster
         value = Transfer(owner, await self._giver(owner, old_identity, heir), to or "", heir, by_operators=True)
         if to is None and old_identity is None:
             await self._require_waiting(value)
@@ -165,7 +169,10 @@ class TransferMethods:
             await _warn_of_lost_name(self._changes(), value)
         signers = [await self._session.unlocked("operator")]
         signers += [await self._session.other_operator(Path(each)) for each in operator_keys]
-        return sign_bulletin(await self._change(value, _TO_SIGN), [each.identity for each in signers])
+        change = await self._change(value, _TO_SIGN)
+        if to is not None:  # stolen keys of earlier custodians could have named either identity
+            self._session.require_same_custodians(roster)
+        return sign_bulletin(change, [each.identity for each in signers])
 
     async def transfer_send(self, order: bytes) -> TransferRecord:
         """Enter a transfer or a cancellation that the operators' threshold has signed. For operators."""
@@ -188,6 +195,7 @@ class TransferMethods:
             giver = (await _read(owner, old_identity)).fingerprint
         else:
             check(SHA256_HEX, giver := os.fspath(old_identity).lower(), "whole fingerprint of the old identity")
+        roster = self._session.profile.roster
         found = await self._newest(changes, giver) if giver else None
         wanted = "waiting", owner, me.owner, me.identity.fingerprint
         if found is None or (found.state, found.owner, found.heir, found.heir_fingerprint) != wanted:
@@ -206,6 +214,8 @@ class TransferMethods:
         value, now = Acceptance(me.owner, me.identity, found.digest), int(self._session.clock())
         last = _last_moment((await changes.read([value.topic])).statements, now, PATIENCE)
         signer = (await self._session.unlocked("owner")).identity
+        if old_identity is None:  # stolen keys of earlier custodians could have named another giver
+            self._session.require_same_custodians(roster)
         content = sign_bulletin(value.change(self._session.profile.roster, now, last), [signer])
         with Report(Needs.DECISION, f"See `keyquorum identity show {owner}`.", warns=False) as report:
             await report.enter(changes, content, f"your acceptance of the transfer of {owner}")

@@ -181,6 +181,12 @@ class Session:
         present = self.profile.roster
         return asked is present or real_epochs.same_committee(asked, present)
 
+    def require_same_custodians(self, asked: Roster) -> None:
+        """Raise :class:`ChangedError` (``ROSTER``) if the profile now has other custodians or another rule."""
+        present = self.profile.roster
+        if asked is not present and not real_epochs.same_committee(asked, present):
+            raise ChangedError(Reason.ROSTER, "the custodians or their rule have just changed", next_step="Try again.")
+
     def require_not_ended(self, key_id: str, epoch: int) -> None:
         """Raise :class:`StateError` (``KEY_STATE``) if the profile has seen this epoch end."""
         # The coordinator could hold an answer until after a rotation, and use the epoch's stolen seeds.
@@ -191,8 +197,8 @@ class Session:
         """The last check before new data depends on what this roster's custodians have said of an epoch.
 
         Raises :class:`StateError` (``ROSTER``, ``KEY_STATE``), and as :meth:`require_roster`."""
-        if not await self.still_trusts(asked, key_id):
-            raise ChangedError(Reason.ROSTER, "the custodians or their rule have just changed", next_step="Try again.")
+        await self.require_roster(key_id)
+        self.require_same_custodians(asked)
         if (present := self.profile.roster).digest != asked.digest:  # the profile has forgotten the ended epochs
             await self.key(key_id)
             await self.require_unchanged(present, key_id, epoch)

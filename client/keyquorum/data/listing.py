@@ -45,6 +45,7 @@ from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.operators.roster import Roster
 
 __all__ = ["Listing", "has_ended", "ledger_report", "revocation_report", "with_entry"]
 
@@ -238,10 +239,14 @@ class Listing:
 
     # -- delegations ---------------------------------------------------------------------------------------------------
 
-    async def delegate(self, new: Delegation) -> bool:
-        """List a delegation in place of the one with its name. Returns whether it is decided."""
+    async def delegate(self, new: Delegation, stated_by: Roster | None = None) -> bool:
+        """List a delegation in place of the one with its name. Returns whether it is decided.
+
+        ``stated_by`` is the roster whose custodians have named the delegate's identity."""
 
         def change(value: Delegations, _: Reading) -> Delegations:
+            if stated_by is not None:  # stolen keys of an earlier roster could have named a thief's identity
+                self._session.require_same_custodians(stated_by)
             kept = [each for each in self._in_date(value.delegations) if each.name != new.name]
             return replace(value, delegations=tuple(sorted([*kept, new], key=lambda each: each.name)))
 

@@ -142,7 +142,8 @@ class StorageMethods:
             header = await rewrap_header(
                 self._session, entry.header, to_epoch, progress or silent, check_key, renew=True
             )
-        return (await store.announce(header, rewrapped=True)).facts
+        roster = None if header is entry.header else self._session.profile.roster
+        return (await store.announce(header, rewrapped=True, sealed_under=roster)).facts
 
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:
         """Tell the custodians that files depend on an epoch. Then only the operators can destroy it.

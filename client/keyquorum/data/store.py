@@ -20,6 +20,7 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import REGISTER
+from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_protos.v1.sealing_pb2 import FindDataRequest
@@ -119,11 +120,14 @@ class Store:
             if not (hint(page).more and hint(page).data_sets):
                 return
 
-    async def announce(self, header: DataSetHeader, *, rewrapped: bool = False) -> Entry:
+    async def announce(
+        self, header: DataSetHeader, *, rewrapped: bool = False, sealed_under: Roster | None = None
+    ) -> Entry:
         """Register a data set or its newer header, and tell the custodians which epoch it needs.
 
         A header that was ``rewrapped`` may be the only one. If the ledger decides, it is stored only after a quorum has
-        confirmed that its epoch is needed. Raises as :func:`notify` then."""
+        confirmed that its epoch is needed. Raises as :func:`notify` then. ``sealed_under`` is the roster whose
+        custodians have endorsed the sealing key of a new header."""
         await self._check_own(header)
         # The coordinator could delay this command until the data set is removed, and pushed with its earlier epoch.
         began = self._session.clock()
@@ -145,6 +149,8 @@ class Store:
             before = {(await self.get(header.digest)).header.epoch}
         except StateError:
             before = set()
+        if sealed_under is not None:  # stolen keys of an earlier roster could have endorsed it
+            await self._session.require_unchanged(sealed_under, header.key_id, header.epoch)
         request = pb.AnnounceDataRequest(header=header.encoded, replaces=is_checked)
         entry = await self._stored(await self.connection.unary(self._stub.Announce, request), header)
         epoch = entry.header.epoch

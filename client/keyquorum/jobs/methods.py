@@ -189,6 +189,7 @@ class JobMethods:
         )
         is_confirmed = True
         if owner.delegate is not None:
+            await epoch.require_confirmed()  # with a new roster, an heir can turn out to be a delegate
             try:
                 root, settings, is_confirmed = await seal_for_team(self._session, record, settings)
             except ChangedError as error:

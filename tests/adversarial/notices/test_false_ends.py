@@ -51,6 +51,7 @@ def test_a_waiting_transfer_is_not_reported_as_cancelled(tmp_path, command):
         connection = SimpleNamespace(channel=Mock(), unary=answer, clock=c.clock)
         session = SimpleNamespace(profile=profile, clock=c.clock, unlocked=AsyncMock(return_value=scene.hospital))
         session.changes = lambda *_: Changes(connection, profile)
+        session.require_same_custodians = lambda asked: None
         methods = TransferMethods(session)
         if command == "transfer":
             call = methods.transfer("bob")

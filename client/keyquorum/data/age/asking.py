@@ -7,11 +7,11 @@ from typing import Final
 
 from keyquorum.cluster.arguments import Time, unix_time, wrong
 from keyquorum.cluster.progress import silent
-from keyquorum.cluster.session import Session
+from keyquorum.cluster.session import ChangedError, Session
 from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile
 from keyquorum.data.age.stanza import FILE_KEY_BYTES, Stanza
 from keyquorum.data.formats.epochs import kept_epoch
-from keyquorum.data.notices import notify
+from keyquorum.data.notices import notify, track
 from keyquorum.data.sealed.opening import open_header, sealing_key_of
 from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.job.data_notice import REGISTER
@@ -40,6 +40,11 @@ async def make_recipient(
     await session.require_unchanged(key.roster, key_id, key.epoch)
     made = AgeRecipient(key_id, key.epoch, file.not_after, file.payload())
     await notify(session, key_id, key.epoch, REGISTER, [made.id])
+    try:
+        await session.require_unchanged(key.roster, key_id, key.epoch)  # the notice can bring a later roster
+    except ChangedError:
+        await track(session, key_id, made.id, (), {key.epoch})
+        raise
     return made
 
 

@@ -48,6 +48,7 @@ from keyquorum_core.job.bundle import bundle_size
 from keyquorum_core.job.manifest import MAX_LIFETIME, job_id, open_manifest, peek_manifest, sign_manifest, subject
 from keyquorum_core.job.service import MAX_BUNDLE, MAX_SERVICE_LIFETIME, PACKAGES_MOUNT, revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
@@ -105,27 +106,33 @@ class ServiceMethods:
         # The coordinator could hide a version, so that its secrets stay in use.
         versions = () if listing is None else await listing.versions(name)
         follows = _predecessors(listing, name, stored, versions)
-        # One custodian can mark the newest version as revoked. That must not bring back an earlier key or end date.
-        listed = () if listing is None else await listing.services(name)
-        usable = [each for each in stored if _ledger_id(each) in follows]
-        last = stored[0] if listing is None else _newest_of(usable, listed)
-        if key is None:
-            if last is None:
-                raise wrong("key", f"a key, because no stored version of {name} is confirmed as the newest", "none")
-            key = last.key_id
-            if listed and _ledger_id(last) != listed[-1].id:
-                _LOG.warning(
-                    "warning: the newest version of %s is not stored, so the next has the key %s of an earlier one",
-                    *(name, key),
-                )
-        if until is None:
-            if last is None or last.state == "ended":
-                raise wrong("until", f"an end date, because no version of {name} is confirmed to be in force", "none")
-            until = last.not_after
+
+        async def attempt(key: str | None, until: Time | None) -> ServiceRecord:
+            # One custodian can mark the newest version as revoked. That must bring back no earlier key or end date.
+            listed = () if listing is None else await listing.services(name)
+            roster = self._session.profile.roster
+            usable = [each for each in stored if _ledger_id(each) in follows]
+            last = stored[0] if listing is None else _newest_of(usable, listed)
+            if key is None:
+                if last is None:
+                    raise wrong("key", f"a key, because no stored version of {name} is confirmed as the newest", "none")
+                key = last.key_id
+                if listed and _ledger_id(last) != listed[-1].id:
+                    _LOG.warning(
+                        "warning: the newest version of %s is not stored, so the next has the key %s of an earlier one",
+                        *(name, key),
+                    )
+            if until is None:
+                if last is None or last.state == "ended":
+                    expected = f"an end date, because no version of {name} is confirmed to be in force"
+                    raise wrong("until", expected, "none")
+                until = last.not_after
+            return await self._create(found, key, until, stored[0].replicas, follows, roster)
+
         try:
-            made = await self._create(found, key, until, stored[0].replicas, follows)
+            made = await attempt(key, until)
         except ChangedError:  # with the same predecessors, so a revocation in between still stops it
-            made = await self._create(found, key, until, stored[0].replicas, follows)
+            made = await attempt(key, until)
         if listing is None:
             for each in stored:
                 await self.service_revoke(each.id)
@@ -136,14 +143,23 @@ class ServiceMethods:
         return made
 
     async def _create(
-        self, found: JobFolder, key: str, until: Time, replicas: int | None, follows: Collection[str] = ()
+        self,
+        found: JobFolder,
+        key: str,
+        until: Time,
+        replicas: int | None,
+        follows: Collection[str] = (),
+        stated_by: Roster | None = None,
     ) -> ServiceRecord:
-        found = replace(found, settings=await resolve(self._session, found.settings))
         to, owner, now = (
             await DataMethods(self._session).key_export(key),
             await self._session.unlocked("owner"),
             int(self._session.clock()),
         )
+        if stated_by is not None:  # earlier custodians could have named a version with another key or end date
+            self._session.require_same_custodians(stated_by)
+        # After the sealing key, so that the last check of its roster also covers what the names mean.
+        found = replace(found, settings=await resolve(self._session, found.settings))
         end, listing = unix_time(until, "until", now), await ServiceListing.of(self._session)
         if listing is not None:
             found = _listed(found)

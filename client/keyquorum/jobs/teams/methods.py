@@ -68,7 +68,8 @@ class TeamMethods:
             classifications=given["classifications"],
             names=given["names"],
         )
-        state = "active" if await listing.delegate(made) else "pending"
+        stated_by = None if issuer or identity else self._session.profile.roster
+        state = "active" if await listing.delegate(made, stated_by) else "pending"
         owner = await self._session.unlocked("owner")
         return record_of(owner.name, owner.owner_identity, made, state)
 
