@@ -61,6 +61,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.job.candidates import candidates_of
 from keyquorum_core.job.job_name import check_name, seal_name
 from keyquorum_core.job.manifest import SMALL_BYTES, Resources
+from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -242,7 +243,22 @@ class JobMethods:
 
     async def submit_packed(self, file: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> Job:
         """Submit a file from ``keyquorum job pack``. This needs no key file. Calling it again is harmless."""
-        return await packed.submit_packed(self._session.connection("owner"), Path(file), progress or silent)
+        connection = self._session.connection("owner")
+        return await packed.submit_packed(connection, Path(file), progress or silent, self._require_packed_epoch)
+
+    async def _require_packed_epoch(self, job: JobBinding) -> None:
+        """A packed job is encrypted already. A coordinator with the stolen seeds of an ended epoch must not get it."""
+        if not self._session.profile.roster.cluster_id:
+            return
+        record = await self._session.key(job.key_id, job.epoch)
+        if record.state in ("retired", "destroyed") or self._session.profile.has_ended(job.key_id, job.epoch):
+            raise RefusedError(
+                Reason.KEY_STATE,
+                f"the job was packed for epoch {job.epoch} of key {job.key_id}, which has ended",
+                next_step="Run `keyquorum key export` again, and pack the job with the new file.",
+            )
+        record.require_rule_of(self._session.profile)
+        record.require_confirmed()
 
     async def fetch_packed(
         self,

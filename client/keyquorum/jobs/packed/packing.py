@@ -13,7 +13,7 @@ import os
 import secrets
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -196,14 +196,32 @@ def pack(
     return job.job_id
 
 
-async def submit_packed(connection: Connection, path: Path, progress: ProgressCallback) -> Job:
-    """Submit a packed job. Repeating this is harmless."""
+async def _any_epoch(job: JobBinding) -> None:
+    """For programs of release 0.2, which pass only a connection."""
+
+
+async def submit_packed(
+    connection: Connection,
+    path: Path,
+    progress: ProgressCallback,
+    require_usable: Callable[[JobBinding], Awaitable[None]] = _any_epoch,
+) -> Job:
+    """Submit a packed job. Repeating this is harmless. Nothing is sent if ``require_usable`` refuses its epoch."""
     with open_file(path) as file:
         packed = await asyncio.to_thread(PackedJob.open, file, None)
         job, until = packed.binding.job_id, packed.manifest.not_after
         with connection.waiting(until):
+            try:
+                await require_usable(packed.binding)
+            except KeyquorumError:
+                with suppress(KeyquorumError):  # an earlier call may have submitted it in time
+                    state = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job))
+                    if hint(state).opening:
+                        return job_from_wire(state, packed.manifest.owner_identity, job)
+                raise
             state = await connection.unary(connection.jobs.Submit, pb.SubmitRequest(manifest=packed.manifest_envelope))
             if not hint(state).opening:
+                await require_usable(packed.binding)  # the coordinator can hold its answer until after a rotation
                 await upload(connection, job, "bundle", packed.bundle, progress, until=until)
                 commit = pb.CommitRequest(job_id=job, opening=packed.opening_envelope)
                 state = await connection.unary(connection.jobs.Commit, commit)
