@@ -6,7 +6,6 @@
 - ``signing_key``: the log's signing keys on disk
 - ``outbox``: leaves on their way from the coordinator's database into the log
 - ``changes``: enters changes, and collects statements about them
-- ``offers``: enters what custodians offer, at a limited pace
 - ``folder``: enters the changes in the folder of bulletins
 - ``contents``: the contents of changes
 - ``approval_requests``: finds the requests for approvals that concern an owner

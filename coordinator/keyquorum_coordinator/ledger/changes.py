@@ -19,7 +19,6 @@ import grpc.aio
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.contents import Contents, follows
-from keyquorum_coordinator.ledger.offers import Offers
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id, enter_lost_changes
 from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_void_rosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
@@ -29,11 +28,11 @@ from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import MAX_ATTACHED, Question, Statement
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
-from keyquorum_protos.v1.ledger_copies_pb2 import SignedStatement
+from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest, SignedStatement
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
@@ -69,7 +68,6 @@ class Changes:
         self._clock = clock
         self._rosters_entered = asyncio.Event()
         self._rosters_valid = False
-        self._offers = Offers(contents, self)
 
     def require_deciding(self) -> None:
         """Raises :class:`RefusedError` (``ROSTER``) unless the roster lets the ledger decide."""
@@ -223,15 +221,25 @@ class Changes:
 
     async def take_offers(self, *, decide: bool = False) -> None:
         """Enter the changes that connected custodians offer. With ``decide``, wait as :meth:`enter` does."""
+
+        async def take(link: Link) -> None:
+            try:
+                answer = await link.ledger_copies.Newest(NewestRequest(offers=True), timeout=_ANSWER_SECONDS)
+                for position, content in enumerate(answer.offers):
+                    await self.contents.keep_offered(content, link.id, position)
+                    await self.append(content)
+            except grpc.aio.AioRpcError:
+                return  # it is asked again soon
+            except KeyquorumError as error:
+                _log.warning("ledger.offer_refused", custodian=link.id, reason=str(error.reason), message=error.message)
+            except Exception as error:  # the offers of the others must still enter
+                _log.error("ledger.internal_error", custodian=link.id, **failure(error))
+
         if decide:  # in a new log, an offer must not get in front of the old changes
             await self._rosters_entered.wait()
-        await asyncio.gather(*(self._offers.take(link) for link in self._fanout.links.values() if link.connected))
+        await asyncio.gather(*(take(link) for link in self._fanout.links.values() if link.connected))
         if decide:
             await self._witnesses.decide()
-
-    async def until_read(self) -> None:
-        """Wait until an honest custodian has read the newest leaves, or a few seconds."""
-        await self._witnesses.show(to_one_honest=True)
 
     async def run(self, database: Database, roster_envelope: bytes) -> None:
         """Enter the rosters, and then what custodians offer. Runs until it is cancelled."""

@@ -104,21 +104,19 @@ class Contents:
             self._recent[row.content_sha256] = row.content
         return store
 
-    async def keep_offered(self, content: bytes, custodian: str, position: int = 0) -> bool:
-        """Store a change that a custodian offers, at this ``position`` in its answer. Returns whether it is new.
-
-        Raises as :meth:`keep`, and as :func:`open_successor`."""
+    async def keep_offered(self, content: bytes, custodian: str, position: int = 0) -> None:
+        """Store a change that a custodian offers, at this ``position`` in its answer. Raises as :meth:`keep`, and as
+        :func:`open_successor`."""
         if await self.stored(hashlib.sha256(content).hexdigest()) is not None:
             # A liar could keep the database busy with one change.
             if position >= _FREE_REPEATS:
                 self._charge(custodian, len(content))
-            return False
+            return
         if (await self._database.call(name_of, content)).topic == ROSTER:
             await self._require_follows(content, custodian)
         self._charge(custodian, len(content))
         # It could also name any owner, and so use up that owner's quota for withdrawals.
         await self.keep(content, limited=False)
-        return True
 
     def count_repeat(self, custodian: str, before: int, size: int) -> int:
         """Count a leaf that repeats a content of this ``size``, after ``before`` bytes of repeats in its report. It

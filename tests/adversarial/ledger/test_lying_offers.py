@@ -48,7 +48,7 @@ class Scene:
         link = SimpleNamespace(id="liar", connected=True, ledger_copies=self)
         self.fanout = SimpleNamespace(roster=self.roster, quorum=self.roster.quorum_of(), links={"liar": link})
         self.contents = stored.Contents(self.database, self.fanout, self.clock)
-        self.changes = Changes(self, AsyncMock(), self.fanout, self.contents, self.clock)
+        self.changes = Changes(self, None, self.fanout, self.contents, self.clock)
 
     def clock(self):
         return 1_800_000_000

@@ -300,15 +300,14 @@ class Witnesses:
         finally:
             self._awaited_proofs -= 1
 
-    async def show(self, question: Question | None = None, *, to_one_honest: bool = False) -> dict[str, bytes]:
+    async def show(self, question: Question | None = None) -> dict[str, bytes]:
         """Send the newest leaves to the connected custodians, and wait for their answers.
 
-        ``to_one_honest`` waits only until the silent ones are no quorum. Liars cannot prolong that, and cannot cut it
-        short while a quorum is honest. Returns the statements about ``question`` that came with them, NOT VERIFIED."""
+        Returns the statements about ``question`` that came with them, NOT VERIFIED."""
         # An earlier message may have the leaves already. The answer to a later one shows that it was handled.
         for _ in range(_SHOWINGS):
             _, asked = await self._tell(cosign=False, always=True, question=question)
-            await (asked.wait_while(self._fanout.quorum.is_qualified) if to_one_honest else asked.wait())
+            await asked.wait()
             if not asked.conflicted:
                 break
         return asked.statements

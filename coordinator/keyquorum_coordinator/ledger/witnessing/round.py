@@ -64,10 +64,6 @@ class Round:
                     self._answered.clear()
                     await self._answered.wait()
 
-    async def wait_while(self, too_many: Callable[[Iterable[str]], bool]) -> None:
-        """As :meth:`wait`, but only while the custodians that have neither answered nor refused are ``too_many``."""
-        await self.wait_for(lambda _: not too_many(self._outstanding))
-
     def _end(self, custodian: str) -> None:
         self._answered.set()
         self._outstanding.discard(custodian)
