@@ -17,12 +17,15 @@ from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER, Topic
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.leaves.types import Continuation
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.store import LedgerStore
+from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.ledger.witness import FORK, ROLLBACK
 from keyquorum_custodian.transitions.kept import Kept
 from keyquorum_custodian.transitions.requests import Requests
@@ -42,6 +45,7 @@ SELECT log, decided FROM ledger_reading JOIN accepted_logs USING (log)
 WHERE log <> ? AND accepted > 0 ORDER BY accepted DESC
 """
 _ACCEPT: Final = "UPDATE accepted_logs SET accepted = 1 + (SELECT max(accepted) FROM accepted_logs) WHERE log = ?"
+_FORGET: Final = "DELETE FROM change_topics WHERE log = ? AND leaf_index < ? AND tag <> ?"
 _NAMED: Final = 20
 _DIFFERS: Final = "the new ledger does not continue what this custodian knows of the old one"
 _LACKS_DECIDED: Final = "it does not begin with the decided changes of the old ledger"
@@ -204,11 +208,25 @@ class NewLog:
         if self._problems and known and shown:
             why = f"the operator approved a new ledger although {self._problems[0]}"
             self._store.keep_evidence(FORK, evidence, known.note, shown.note, now, why)
+        self._forget_unverified(earlier)
         self._kept.keep(now)
         with self._keystore.transaction():
             self._keystore.change(_ACCEPT, self._changes.log)
         self._requests.withdraw()
         self.accepted = True
+
+    def _forget_unverified(self, earlier: Changes) -> None:
+        """If this custodian has never served, forget what that log says before the first roster with its keys."""
+        if earlier.stated_size or self._store.vouchers(earlier.log).get(DECIDED):
+            return
+        me, first = self._keystore.identity().public, MAX_INTEGER
+        for leaf in earlier.all_of(ROSTER):
+            if any(each.identity == me for each in peek_roster(leaf.content).custodians):
+                first = leaf.index
+                break
+        # The keys of earlier rosters may be stolen. What they have signed would restrict for good.
+        with self._keystore.transaction():
+            self._keystore.change(_FORGET, earlier.log, first, ROSTER.tag)
 
 
 def _lacking(missing: Mapping[str, Topic]) -> list[str]:

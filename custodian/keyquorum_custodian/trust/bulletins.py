@@ -213,6 +213,13 @@ class Bulletins:
                 f"this custodian's {found.kind} (version {found.version}) was replaced for a roster without it",
                 next_step="Ask the operators for a version that names this custodian: `keyquorum cluster apply`.",
             )
+        # The coordinator could show a withheld change in a false log. No decided one would restrict beside it.
+        if slot.is_change and not slot.decided and self._is_by_testimony(slot):
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                f"this custodian got its {found.kind} after a restore, and the ledger has not decided it",
+                next_step=f"If this lasts, ask the operators to sign a version above {found.version}.",
+            )
         if slot.next_signers is not None:
             self._require_signed(found, slot.next_signers)
         if not found.issued_at <= now < found.expires_at:
@@ -362,6 +369,9 @@ class Bulletins:
     def _is_by_hand(self, slot: _Slot) -> bool:
         """Whether this custodian's admin has installed the accepted document, under a roster with a cluster id."""
         return self._keystore.select(_BY_HAND, _by_hand(slot)) == [(slot.digest.encode(),)]
+
+    def _is_by_testimony(self, slot: _Slot) -> bool:
+        return self._keystore.select(_BY_HAND, _by_testimony(slot)) == [(slot.digest.encode(),)]
 
     def _bases(self, slot: _Slot) -> list[str]:
         """The digests of the changes from which the last files were made. A file that names none was made from the
@@ -528,6 +538,10 @@ class Bulletins:
             with self._keystore.transaction():
                 self._keystore.put_meta(_by_hand(slot), accepted.digest.encode())
                 self._keystore.put_meta(bases_name(slot.kind.name), " ".join(bases[-_MAX_BASES:]).encode())
+        # For revocations, `OlderList` waits for the ledger.
+        if source is Source.TESTIMONY and slot.kind is not REVOCATIONS and accepted.digest != slot.digest:
+            with self._keystore.transaction():
+                self._keystore.put_meta(_by_testimony(slot), accepted.digest.encode())
         self._keystore.save_bulletin(slot.kind.name, accepted.version, accepted.digest, envelope, now)
         slot.version, slot.digest, slot.accepted, slot.fallen = accepted.version, accepted.digest, accepted, None
         slot.last, slot.envelope_sha256, slot.is_change = accepted.value, sha256, bool(bulletin.cluster_id)
@@ -593,6 +607,11 @@ def _require_follows(slot: _Slot, new: Accepted[object]) -> None:
 def _by_hand(slot: _Slot) -> str:
     """The name under which the keystore has the digest of the last change that this custodian's admin installed."""
     return f"by-hand-{slot.kind.name}"
+
+
+def _by_testimony(slot: _Slot) -> str:
+    """The name under which the keystore has the digest of the last document that came with testimony."""
+    return f"by-testimony-{slot.kind.name}"
 
 
 def bases_name(kind: str) -> str:
