@@ -169,6 +169,9 @@ class CeremonySeat:
 
     def imported(self, key_id: str) -> int:
         """The number of the epoch that the ledger has imported as the key's newest, or 0."""
+        # Replaced keys could import any number in a fork. It would retire every later epoch of the key.
+        if self.changes.decided(key_topic(key_id)) is not None:
+            return 0
         found = self.changes.restricting(old_key(key_id))
         # Without a digest, the number can be the invention of one custodian.
         return max((int(each.means.partition("/")[0]) for each in found if "/" in each.means), default=0)

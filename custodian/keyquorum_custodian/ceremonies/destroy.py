@@ -221,8 +221,8 @@ class Destroying:
                 stored[where] = peek_certificate(row.certificate).digest
         for (key_id, epoch), digest in stored.items():
             name = f"{key_id}/{epoch}"
-            # A restored custodian can keep an import that stolen keys have signed, so only this log counts.
-            imported = seat.changes.newest(old_epoch(name))
+            # In a fork or a lost log, replaced keys and corrupt custodians can be a quorum.
+            imported = seat.changes.decided(old_epoch(name))
             # A quorum has listed it as erased, so an honest custodian had the consents of all.
             if imported is not None and imported.means == f"{name}/{digest}":
                 seat.epochs.remove(key_id, epoch)

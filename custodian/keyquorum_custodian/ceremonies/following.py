@@ -64,7 +64,6 @@ class Following:
             elif kind == epoch_lists.KIND:
                 for key_id in {held.key_id for held in self._seat.epochs.all()}:
                     self._retire(key_id, self._seat.imported(key_id))
-                Destroying(self._seat).follow_import()
             elif kind == waiting.KIND:
                 self._note_time(change)
             else:
@@ -73,7 +72,7 @@ class Following:
         if followed >= changes.decided_size:
             return
         has_released = False
-        for kind, change in changes.valid((KEY, EPOCH, waiting.KIND), followed):
+        for kind, change in changes.valid((KEY, EPOCH, epoch_lists.KIND, waiting.KIND), followed):
             # A fork must have no lasting effect.
             if change.index >= changes.decided_size:
                 break
@@ -81,6 +80,8 @@ class Following:
                 self._end_waiting(change)
             elif kind == KEY:
                 self._activate(change.content)
+            elif kind == epoch_lists.KIND:
+                Destroying(self._seat).follow_import()
             else:
                 self._release(change)
             has_released |= kind != KEY

@@ -35,6 +35,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.legacy.epoch_lists import HELD, old_epoch
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.keys.epochs import hold
@@ -100,18 +101,29 @@ class Rebuilding:
         seat = self._seat
         if not self._is_older_than_ledger(certificate) or certificate.plan.roster_digest == seat.roster_digest:
             return
-        if seat.quorum.is_qualified(set(givers) & set(seat.quorum.ids)):
+        is_quorum = seat.quorum.is_qualified(set(givers) & set(seat.quorum.ids))
+        # If this custodian has missed a roster, replaced keys and corrupt custodians can be a quorum.
+        if is_quorum and not self._lacks_import(certificate):
             return
         if len(row.signers) >= seat.roster.operator_threshold:
             return
+        needed = "a decided import with this epoch" if is_quorum else f"gifts of {seat.quorum.words()}"
         raise RefusedError(
             Reason.CEREMONY,
             f"epoch {row.epoch} of key {row.key_id} is from an earlier roster, and too few custodians vouch for it",
-            expected=f"gifts of {seat.quorum.words()}, or an order of the operators' threshold",
+            expected=f"{needed}, or an order of the operators' threshold",
             actual=f"gifts of {', '.join(sorted(givers)) or 'nobody'}",
             next_step=f"If the epoch is real, operators order: keyquorum key repair {row.key_id} --epoch {row.epoch}"
             f" --custodian {seat.me}",
         )
+
+    def _lacks_import(self, certificate: EpochCertificate) -> bool:
+        """Whether the ledger decides, but no decided import has this certificate."""
+        changes, name = self._seat.changes, f"{certificate.plan.key_id}/{certificate.plan.epoch}"
+        if not changes.cluster_id:
+            return False
+        imported = changes.decided(old_epoch(name))
+        return imported is None or imported.means.removesuffix(HELD) != f"{name}/{certificate.digest}"
 
     async def _check_lacks(self, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate) -> None:
         if row is None:

@@ -179,27 +179,33 @@ def test_a_certificate_that_was_kept_back_until_the_next_roster_is_void(committe
 # -- invented epochs ---------------------------------------------------------------------------------------------------
 
 
-def invented(committee, roster, epoch):
-    """A certificate by is-1 and no-1 alone, and its seeds."""
+def two_liars(committee):
+    return {name: committee.nodes[name].keystore.identity() for name in ("is-1", "no-1")}
+
+
+def invented(committee, roster, epoch, liars=None):
+    """A certificate by the liars alone, and its seeds."""
+    liars = liars or two_liars(committee)
+    absent = tuple(name for name in committee.ids if name not in liars)
     before = certificate_of(committee, "key-1", 1)[1].digest
     plan = committee.plan("key-1", epoch, kind=Kind.ROTATE, certificate=before, roster_digest=roster.digest)
+    plan = dataclasses.replace(plan, policy=dataclasses.replace(plan.policy, absent_at_most=len(absent)))
     seeds = {index: os.urandom(32) for index in range(plan.quorum.seed_count)}
-    found = EpochCertificate(plan, tuple(commitment(plan.ceremony_id, *each) for each in seeds.items()), ("ch-1",))
-    liars = [committee.nodes[name].keystore.identity() for name in ("is-1", "no-1")]
-    return found, sign_many(liars, CERTIFICATE_TYPE, found.to_payload()), seeds
+    found = EpochCertificate(plan, tuple(commitment(plan.ceremony_id, *each) for each in seeds.items()), absent)
+    return found, sign_many(list(liars.values()), CERTIFICATE_TYPE, found.to_payload()), seeds
 
 
-def plant(committee, found, envelope, seeds):
+def plant(committee, found, envelope, seeds, liars=None):
     """Offer ch-1 the epoch by a repair that no operator ordered."""
     members = {"kind": Kind.REPAIR, "ordered_by": OrderedBy.POLICY, "certificate": found.digest, "target": "ch-1"}
-    repair = committee.plan("key-1", found.plan.epoch, **members, quorum=found.plan.quorum)
+    repair = committee.plan("key-1", found.plan.epoch, **members, quorum=found.plan.quorum, policy=found.plan.policy)
     ceremonies = committee.nodes["ch-1"].ceremonies
     request = ceremonies.propose(unsigned_plan(repair), envelope).statement
     key = RebuildRequest.parse(peek_payload(request, REBUILD_REQUEST_TYPE, "request")).hpke
     gifts = []
-    for name in ("is-1", "no-1"):
+    for name, identity in (liars or two_liars(committee)).items():
         gift, sealed = seal_gift(repair, name, seeds, key)
-        signed = sign(committee.nodes[name].keystore.identity(), GIFT_TYPE, gift.to_payload())
+        signed = sign(identity, GIFT_TYPE, gift.to_payload())
         gifts.append((signed, SealedPart(name, "ch-1", sealed)))
     ceremonies.restore(repair.ceremony_id, envelope, gifts)
 
