@@ -221,6 +221,9 @@ class Statements:
             # They were not asked either, and could go on serving in another history.
             elif each.leaving:
                 missing[name] = "the roster that removes or replaces a custodian is not decided yet"
+            # It cannot tell the real log from a false one, so a continuation could make it forget the change.
+            elif not each.decided_at and not each.decided_size:
+                missing[name] = "it waits for its first decision in this ledger"
         return missing
 
     def _decided(self, missing: Mapping[str, str]) -> Confirmation:

@@ -214,7 +214,9 @@ class Steps:
         is_rotation = plan.kind in MAKING and not plan.is_first
         # Until this custodian has accepted a continuation, it lacks the restrictions that the old log had.
         in_new_log = not changes.decided_size and len(changes.logs()) > 1
-        if not is_rotation and not (plan.kind is Kind.DESTROY and in_new_log):
+        # A false log could name a later epoch, so that a repair retires the real ones for good.
+        is_early_repair = plan.kind in REBUILDING and plan.target == self._seat.me and not changes.decided_size
+        if not is_rotation and not is_early_repair and not (plan.kind is Kind.DESTROY and in_new_log):
             return
         try:
             # The coordinator could hide a stricter policy. Unlike an erasure, a certificate does not name it.

@@ -217,10 +217,15 @@ class NewLog:
 
     def _forget_unverified(self, earlier: Changes) -> None:
         """If this custodian has never served, forget what that log says before the first roster with its keys."""
-        if earlier.stated_size or self._store.vouchers(earlier.log).get(DECIDED):
-            return
+        # After an upgrade, it can have served without a decision, and not in the last log.
+        for log, decided in self._changes.logs()[:-1]:
+            if decided or self._store.vouchers(log.log).get(DECIDED):
+                return
         me, first = self._keystore.identity().public, MAX_INTEGER
         for leaf in earlier.all_of(ROSTER):
+            # A thief of earlier operators' keys could sign a roster that names this custodian.
+            if self._keystore.roster_payload(leaf.digest) is None:
+                continue
             if any(each.identity == me for each in peek_roster(leaf.content).custodians):
                 first = leaf.index
                 break

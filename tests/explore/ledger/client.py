@@ -82,7 +82,7 @@ class Client:
         whole = self._state(ledger, size)
         return dataclasses.replace(
             whole,
-            decided_at=0,
+            decided_at=1,
             topics=tuple(TopicState(tag) for tag in self._question.topics),
             applied=tuple(each for each in whole.applied if self._leaves[each] is Leaf.WITHDRAWAL),
             decided=(),
