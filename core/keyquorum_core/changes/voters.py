@@ -64,6 +64,9 @@ class Voters:
             if self.trust.quorum.is_qualified(corrupt):
                 return True
             held = {*stolen, *corrupt}
+            # These keys could certify any epoch. That retires the real ones, although witnesses never decide it.
+            if self.could_decide(held):
+                return True
             # The reader cosigns no fork. But custodians that return after an approved removal may not need it.
             if is_voter and not self.trust.quorum.is_qualified(held):
                 held.discard(reader)

@@ -97,13 +97,18 @@ class OlderEpochs:
         entered = self._changes.has(key_topic(key_id))
         if entered and (not epoch or self._is_entered(key_id, int(epoch))):
             return None
-        if epoch and (imports := self._changes.restricting(old_epoch(name))):
-            return imports[0].means.removeprefix(f"{key_id}/").removesuffix(HELD)
+        has_mark = self._changes.has(old_epoch(name))
+        # In a fork or a lost log, replaced keys and corrupt custodians can import an invented certificate.
+        if has_mark and (imported := self._changes.decided(old_epoch(name))):
+            return imported.means.removeprefix(f"{key_id}/").removesuffix(HELD)
         newest = self._keystore.newest_epoch(key_id)
         row = self._keystore.epoch(key_id, int(epoch)) if epoch else newest
         if row is not None:
             held = next((each for each in self._epochs.of(key_id) if each.epoch == row.epoch), None)
             return f"{row.epoch}/{held.certificate_digest if held else peek_certificate(row.certificate).digest}"
+        # An empty text would let that certificate pass, or any other in place of a real one.
+        if has_mark:
+            return None
         # An empty text would let an invented later epoch pass.
         if epoch and newest is not None and int(epoch) > newest.epoch and not entered:
             return None

@@ -157,7 +157,7 @@ DEFENCES = {
     "no older epoch after its newest": Defence(OlderEpochs.stated, "int(epoch) > newest.epoch", "0", "create upgrade"),
     "no older epoch after all lists": Defence(OlderEpochs.stated, "not self._is_due()", "0", "upgrade import"),
     "it states imported certificates": Defence(
-        OlderEpochs.stated, "if epoch and (imports", "if 0 and (imports", _NEWCOMER
+        OlderEpochs.stated, "self._changes.has(old_epoch(name))", "False", _NEWCOMER
     ),
     "it states imported seeds": Defence(OlderEpochs.has_seeds, "each.means.endswith(HELD)", "False", _NEWCOMER),
     "also after its own erasure": Defence(
