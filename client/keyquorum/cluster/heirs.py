@@ -72,16 +72,28 @@ async def _holders(changes: Reader, name: str, heir: str = "", *, of_any_heir: b
 
 
 @from_one_reading
-async def _inheritance(changes: Reader, name: str, fingerprint: str) -> list[Step]:
+async def _has_inherited(
+    changes: Reader, name: str, identity: PublicIdentity, heir: PublicIdentity, *, decided: bool = False
+) -> bool:
     from keyquorum_core.changes.transfers import follow_stated, walk_inheritance
 
-    return await follow_stated(walk_inheritance(name, fingerprint), partial(_meaning, changes))
-
-
-async def _has_inherited(changes: Reader, name: str, identity: PublicIdentity, heir: PublicIdentity) -> bool:
+    meaning = partial(_decided_meaning if decided else _meaning, changes)
     # An owner whose name the heir has accepted keeps its key. It could seal data or sign services as the heir.
-    steps = await _inheritance(changes, name, identity.fingerprint)
+    steps = await follow_stated(walk_inheritance(name, identity.fingerprint), meaning)
     return any(each.heir_fingerprint == heir.fingerprint for each in steps)
+
+
+@from_one_reading
+async def _how_inherited(
+    changes: Reader, name: str, identity: PublicIdentity, heir: PublicIdentity
+) -> tuple[bool, bool]:
+    """Whether ``heir`` has inherited this name from ``identity``, and whether a quorum states that as decided."""
+    if not await _has_inherited(changes, name, identity, heir):
+        return False, False
+    try:
+        return True, await _has_inherited(changes, name, identity, heir, decided=True)
+    except UnavailableError:  # only some custodians know of the decision
+        return True, False
 
 
 @from_one_reading
@@ -97,10 +109,13 @@ async def is_own(session: Session, identity: PublicIdentity) -> bool:
     inherited = session.inherited
     if identity == own or identity in inherited:
         return True
-    if changes is None or not await _has_inherited(changes, me.name, identity, own):
+    if changes is None:
         return False
-    inherited.add(identity)
-    return True
+    has_inherited, is_decided = await _how_inherited(changes, me.name, identity, own)
+    # A fork's transfer must not outlast the fork.
+    if is_decided:
+        inherited.add(identity)
+    return has_inherited
 
 
 async def require_own(session: Session, header: DataSetHeader, *, of_job: bool = False) -> None:

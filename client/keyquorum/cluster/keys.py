@@ -45,6 +45,7 @@ __all__ = [
     "get_key",
     "if_still_newest",
     "imported_newest",
+    "is_imported_as_newest",
     "list_epochs",
     "list_keys",
     "lists_if_active",
@@ -362,14 +363,15 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
         is_newest = quorum_says(lambda each: each.keys.get(found.key_id) in ("", claimed.held))
     tag, key_tag = epoch_topic(found.key_id, found.epoch).tag, key_topic(found.key_id).tag
     erased = quorum_says(lambda each: _has_erased(each.topic(tag)))
-    if is_newest and (erased or entered or imported):
+    is_confirmed = entered or (imported and is_imported_as_newest(found, statements, profile.quorum))
+    if is_newest and (erased or is_confirmed):
         profile.note_end(found.key_id, found.epoch if erased else found.epoch - 1, statements.roster)
     # The ledger does not know of erasures from before its say. The coordinator could invent one, to keep stolen seeds.
     if erased or (found.state == "destroyed" and _is_gone(claimed, statements, profile.quorum)):
         return replace(found, state="destroyed"), is_newest
     # Liars and a custodian that has missed a rotation or an erasure could state this epoch again.
     is_newest = is_newest and not profile.has_ended(found.key_id, found.epoch)
-    newest = "active" if entered or imported else UNCONFIRMED
+    newest = "active" if is_confirmed else UNCONFIRMED
     # A continuation could leave out the rotation away from stolen seeds, or the erasure of this epoch.
     if not quorum_says(lambda each: not each.topic(key_tag).kept and each.topic(tag).kept_means != ERASED):
         newest = UNCONFIRMED
@@ -442,6 +444,14 @@ def imported_newest(statements: Statements, key_id: str) -> str:
     """``NUMBER/DIGEST`` of the epoch that the ledger has imported as the key's newest, if any. Raises ``NO_QUORUM``."""
     means = statements.newest(old_key(key_id)).means
     return means if "/" in means else ""
+
+
+def is_imported_as_newest(found: KeyRecord, statements: Statements, quorum: Quorum) -> bool:
+    """Whether a quorum states that a decided import has this epoch as the key's newest."""
+    tag, held = old_key(found.key_id).tag, _claimed(found).held
+    # In a fork, a thief of replaced keys can sign for the only honest custodian that has a later epoch.
+    stating = [name for name, each in statements.current.items() if each.topic(tag).decided_means == held]
+    return quorum.is_qualified(stating)
 
 
 def _claimed(found: KeyRecord) -> ClaimedEpoch:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import Changes
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
     from keyquorum_core.job.manifest import Manifest
@@ -47,15 +48,23 @@ class KnownDelegates:
 
     def __init__(self) -> None:
         self._listed: set[Topic] = set()
+        self._decided: set[Topic] = set()
+        """Only these need no further question. A fork's delegate must not outlast the fork."""
 
     async def learn(self, changes: Changes | None, manifests: Iterable[Manifest], me: PublicIdentity) -> None:
         """Ask whether the owners of these manifests ever listed their delegates. Raises ``NO_QUORUM``."""
         others = [each for each in manifests if each.delegate is not None and each.signer != me]
-        unknown = list({_mark(each) for each in others} - self._listed)
+        unknown = list({_mark(each) for each in others} - self._decided)
         for first in range(0, len(unknown) if changes is not None else 0, MAX_ASKED):
             some = unknown[first : first + MAX_ASKED]
             statements = (await changes.read(some)).statements  # type: ignore[union-attr]
-            self._listed.update(each for each in some if statements.newest(each).digest)
+            listed = {each for each in some if statements.newest(each).digest}
+            self._listed -= set(some) - self._decided
+            self._listed |= listed
+            for each in listed:
+                with suppress(UnavailableError):  # only some custodians know of the decision
+                    if statements.decided(each).digest:
+                        self._decided.add(each)
 
     def is_real(self, manifest: Manifest, me: PublicIdentity) -> bool:
         return manifest.delegate is None or manifest.signer == me or _mark(manifest) in self._listed

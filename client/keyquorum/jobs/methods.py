@@ -17,7 +17,7 @@ from keyquorum.cluster.arguments import Duration, JobId, Time, command, job_id_o
 from keyquorum.cluster.asking import gather
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.heirs import order_deletion
-from keyquorum.cluster.keys import KeyRecord, MadeFor
+from keyquorum.cluster.keys import UNCONFIRMED, KeyRecord, MadeFor
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import ChangedError, Session
@@ -251,6 +251,9 @@ class JobMethods:
         if not self._session.profile.roster.cluster_id:
             return
         record = await self._session.key(job.key_id, job.epoch)
+        if record.state == UNCONFIRMED:
+            await self._session.key(job.key_id)  # just after an upgrade, this waits for the import
+            record = await self._session.key(job.key_id, job.epoch)
         if record.state in ("retired", "destroyed") or self._session.profile.has_ended(job.key_id, job.epoch):
             raise RefusedError(
                 Reason.KEY_STATE,

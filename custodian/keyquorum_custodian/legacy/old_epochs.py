@@ -83,8 +83,8 @@ class OlderEpochs:
         if not changes.cluster_id or self._is_entered(epoch.key_id, epoch.epoch, decided=True):
             return
         imported = {each.means for each in changes.restricting(old_key(epoch.key_id))}
-        # This custodian may have missed a rotation, which a corrupt one then denies.
-        if imported != {f"{epoch.epoch}/{epoch.certificate_digest}"}:
+        # This custodian may have missed a rotation, which a corrupt one then denies. In a fork, replaced keys can too.
+        if imported != {f"{epoch.epoch}/{epoch.certificate_digest}"} or not changes.decided(old_key(epoch.key_id)):
             raise UnavailableError(
                 Reason.NO_QUORUM,
                 f"epoch {epoch.epoch} of key {epoch.key_id} is not confirmed as its newest",

@@ -27,6 +27,7 @@ from keyquorum_core.changes.transfers import (
     walk_holders,
     walk_inheritance,
 )
+from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -272,7 +273,16 @@ class Control:
     def _is_repeated(self, transfer: Transfer) -> bool:
         step = Step(transfer.owner, transfer.heir, transfer.heir_fingerprint, transfer.by_operators)
         marks = self._changes.restricting(retired(transfer.identity.fingerprint))
-        return any(each.means == str(step) for each in marks)
+        return any(each.means == str(step) and self._has_present_quorum(each) for each in marks)
+
+    def _has_present_quorum(self, step: InForce) -> bool:
+        """Whether a quorum of the present keys has ended the waiting period of this step."""
+        roster, transfer = self._changes.roster, Waited.read(peek_bulletin(step.content)).change
+        if roster is None:
+            return False
+        # In a fork, replaced keys and corrupt custodians can end a transfer for which no honest one has vouched.
+        words = {each.id: Waited(transfer, each.identity.fingerprint) for each in roster.custodians}
+        return roster.quorum_of().is_qualified({name for name, word in words.items() if self._changes.has(word.topic)})
 
     def is_accepted(self, transfer: Bulletin) -> bool:
         """Whether the heir's acceptance of this transfer is in the ledger."""

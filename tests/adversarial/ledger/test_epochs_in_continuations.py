@@ -39,7 +39,7 @@ from tests.support.scenes.transitions import approve, asked, continue_log, enter
 __all__ = ["committee", "due"]
 
 
-def shown(committee, certificate):
+def shown(committee, certificate, note_end=lambda *_: None):
     """The state that a client gives this epoch, if the coordinator calls it active."""
     roster, plan = committee.roster, certificate.plan
     found = keys.record_of(Key(key_id=plan.key_id, epoch=plan.epoch, state="active"), certificate)
@@ -48,7 +48,7 @@ def shown(committee, certificate):
     question = Question("ab" * 16, tags, (certificate.digest,), keys=names)
     statements = Statements(roster, question, signed_statements(committee, question), {})
     profile = SimpleNamespace(quorum=roster.quorum_of(), roster_of=lambda _: roster)
-    profile.has_ended = profile.note_end = lambda *_: False
+    profile.has_ended, profile.note_end = lambda *_: False, note_end
     return keys._as_stated(found, statements, profile)[0].state
 
 

@@ -29,6 +29,7 @@ _VERDICTS = (
     keys._has_erased,
     keys.may_be_older,
     keys.imported_newest,
+    keys.is_imported_as_newest,
     Ceremonies._require_decided,
     agreement._why_not,
 )

@@ -15,7 +15,7 @@ from keyquorum.admin.status.stated import Stated
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.held_epochs import Listed, StatedEpoch
-from keyquorum.cluster.keys import KeyRecord, fetch_epochs, imported_newest, may_be_older, unproven
+from keyquorum.cluster.keys import KeyRecord, fetch_epochs, is_imported_as_newest, may_be_older, unproven
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.uses import some_of
 from keyquorum_core.changes.epochs import key_topic
@@ -195,7 +195,7 @@ async def unconfirmed_older(
                 if entered := stated.newest(key_topic(each.key_id)).digest:
                     is_newest = entered == each.certificate_sha256
                 else:
-                    is_newest = imported_newest(stated, each.key_id) == f"{each.epoch}/{each.certificate_sha256}"
+                    is_newest = is_imported_as_newest(each, stated, profile.quorum)
                 if is_newest:
                     doubted.discard((each.key_id, each.epoch))
     return doubted
@@ -210,7 +210,7 @@ async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHe
         stated = await changes.about_keys(
             (ROSTER, UPGRADED, IMPORTED), (), [each.key_id for each in keys[:1] if each.record]
         )
-        return stated.may_be_upgraded() and not stated.newest(IMPORTED).digest
+        return stated.may_be_upgraded() and not stated.decided(IMPORTED).digest
     return True
 
 
