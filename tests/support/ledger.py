@@ -31,6 +31,7 @@ class MemoryLog:
         self._nodes: dict[tuple[int, int], bytes] = {}
         self._leaves: list[bytes] = []
         self.contents: dict[int, bytes] = {}
+        self._signed = None
 
     @property
     def size(self) -> int:
@@ -67,7 +68,10 @@ class MemoryLog:
     def checkpoint(self, size: int = -1) -> SignedCheckpoint:
         """Signed by the log alone."""
         size = self.size if size < 0 else size
-        return self.signer.sign(size, self.root(size), int(self.clock()))
+        wanted = size, self.root(size), int(self.clock())
+        if self._signed is None or self._signed[0] != (self.signer, wanted):  # each custodian gets the same one
+            self._signed = (self.signer, wanted), self.signer.sign(*wanted)
+        return self._signed[1]
 
     def cosigned(self, size: int = -1, by: Iterable[str] | None = None, at: int = 0) -> SignedCheckpoint:
         """Cosigned by all its witnesses, or by those named."""

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.one_reading import Reader, from_one_reading
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -15,7 +16,7 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 if TYPE_CHECKING:
     from keyquorum_core.job.manifest import Manifest
 
-__all__ = ["KnownDelegates", "team_identity"]
+__all__ = ["KnownDelegates", "require_still_delegated", "team_identity"]
 
 
 async def team_identity(changes: Changes | None, name: str, me: PublicIdentity) -> PublicIdentity | None:
@@ -68,6 +69,22 @@ class KnownDelegates:
 
     def is_real(self, manifest: Manifest, me: PublicIdentity) -> bool:
         return manifest.delegate is None or manifest.signer == me or _mark(manifest) in self._listed
+
+
+@from_one_reading
+async def require_still_delegated(changes: Reader, manifest: Manifest, clock: Callable[[], float]) -> None:
+    """Raises ``DELEGATION`` or ``NO_QUORUM`` unless the delegate in this manifest acts for its owner now."""
+    from keyquorum_core.changes.delegations import no_delegation
+    from keyquorum_core.changes.owners import ended
+
+    if manifest.delegate is None:
+        return
+    mark = _mark(manifest)
+    # In a fork, the coordinator could list the member again with a withheld change.
+    last, _, not_after = (await changes.read([mark])).statements.decided(mark).means.partition("/")
+    end = ended(manifest.owner_identity, last)
+    if not last or (await changes.read([end])).statements.latest(end).digest or clock() >= int(not_after):
+        raise no_delegation(manifest.owner, manifest.delegate.name)
 
 
 def _mark(manifest: Manifest) -> Topic:

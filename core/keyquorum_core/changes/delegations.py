@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, ClassVar, Final
 
 from keyquorum_core.attestation.formats.jwt import Token
 from keyquorum_core.changes.owner_value import OwnerValue, ended
-from keyquorum_core.changes.state import Effect, State
+from keyquorum_core.changes.state import Effect, State, meaning
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate, delegate_digest
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -76,7 +76,9 @@ def delegations_topic(owner: str, identity: PublicIdentity) -> Topic:
 
 
 def delegated(owner: str, identity: PublicIdentity, digest: str) -> Topic:
-    """The mark of a delegate that the owner has listed at any time, under this name."""
+    """The mark of a delegate that the owner has listed at any time, under this name.
+
+    It means :attr:`Delegation.term` of the last such delegation."""
     return Topic("delegated", f"{owner}/{digest}", identity)
 
 
@@ -131,6 +133,11 @@ class Delegation:
     def id(self) -> str:
         """32 hex digits. They cover every member."""
         return hashlib.sha256(jcs.dumps(write_members(self))).hexdigest()[:32]
+
+    @property
+    def term(self) -> str:
+        """``ID/NOT_AFTER``. With it, other owners can ask whether the delegation has ended, without the list."""
+        return f"{self.id}/{self.not_after}"
 
     def digest(self, owner: PublicIdentity) -> str:
         """The ``delegate_sha256`` in the leaves of its releases."""
@@ -234,8 +241,11 @@ class Delegations(OwnerValue):
 
     def effect(self, change: Bulletin, state: State) -> Effect:
         effect = OwnerValue.effect(self, change, state)
-        lasting = [delegated(self.owner, self.identity, each.digest(self.identity)) for each in self.delegations]
-        lasting += [
+        terms = {
+            delegated(self.owner, self.identity, each.digest(self.identity)): each.term for each in self.delegations
+        }
+        marks = {topic: term for topic, term in terms.items() if meaning(topic, state) != term}
+        lasting = [
             sealer(self.owner, self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions
         ]
         # One false time in a leaf must not end the changes of all members for ever.
@@ -244,7 +254,8 @@ class Delegations(OwnerValue):
             for each in self.delegations
             if STORE in each.actions and change.issued_at < each.not_after <= state.time
         ]
-        return replace(effect, marks={**effect.marks, **{each: "" for each in lasting if state.newest(each) is None}})
+        marks |= {each: "" for each in lasting if state.newest(each) is None}
+        return replace(effect, marks={**effect.marks, **marks})
 
 
 def in_ledger(state: State, owner: str, identity: PublicIdentity, name: str) -> Delegation:

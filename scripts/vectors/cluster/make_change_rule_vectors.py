@@ -67,7 +67,7 @@ def teams() -> list[Row]:
     listed = owned(team)
     marks = {
         team.topic: "",
-        delegated("alice", ALICE, bob.digest(ALICE)): "",
+        delegated("alice", ALICE, bob.digest(ALICE)): f"{bob.id}/{NOW + 60}",
         sealer("alice", ALICE, BOB.fingerprint): "",
     }
     stored = owners.DataSetValue(**OF_ALICE, name="cohort", digest=DATA, delegate=Delegate(name="bob", identity=BOB))
@@ -97,7 +97,16 @@ def teams() -> list[Row]:
         ("a member removes it", taken, "ROLLBACK", {}),
         ("the member leaves", emptied, "ok", {team.topic: "", owners.ended(ALICE, bob.id): ""}),
         ("a member who has left", owned(replace(stored, name="other"), "bob"), "DELEGATION", {}),
-        ("a list while the ledger's time is ahead", early, "ok", {team.topic: "", undated(ALICE, ended.id): ""}),
+        (
+            "a list while the ledger's time is ahead",
+            early,
+            "ok",
+            {
+                team.topic: "",
+                undated(ALICE, ended.id): "",
+                delegated("alice", ALICE, bob.digest(ALICE)): f"{ended.id}/{NOW}",
+            },
+        ),
         ("its member stores data", owned(late, "bob"), "ok", {late.topic: DATA}),
     ]
 

@@ -49,12 +49,15 @@ def folder(tmp_path):
     return job
 
 
-@pytest.mark.parametrize("role", ["grantee", "member", "reviewer"])
+@pytest.mark.parametrize("role", ["grantee", "member", "former member", "reviewer"])
 async def test_a_revoked_identity_gets_no_share_of_a_held_result(owners, monkeypatch, role):
     """The receipts are of a quorum here, so they stand for a real run from before the revocation."""
     async with connect(owners.scene) as alice, bobs_profile(owners.scene) as client:
         bob = await client._session.unlocked("owner")
-        grantee, delegate = owners.alice, Delegate("bob", bob.identity.public) if role == "member" else None
+        grantee, delegate = owners.alice, Delegate("bob", bob.identity.public) if "member" in role else None
+        if delegate:
+            await alice.team_add("bob", until="1d")
+            await alice.team_add("bob", until="2d")
         readers, signer = ([owners.alice, bob], grantee) if role == "reviewer" else ([owners.alice], bob)
         if role == "grantee":
             grantee = bob
@@ -79,7 +82,7 @@ async def test_a_revoked_identity_gets_no_share_of_a_held_result(owners, monkeyp
 
         await share()
         assert sent.pop().content(bob.recipient)
-        await owners.revoke(bob)
+        await (alice.team_remove("bob") if role == "former member" else owners.revoke(bob))
         with suppress(RefusedError):
             await share()
         assert not [each.content(bob.recipient) for each in sent]

@@ -51,6 +51,8 @@ class Stating:
     def newest(self, mark):
         return SimpleNamespace(means=self.marks.get(mark, ""), digest=self.marks.get(mark, ""))
 
+    latest = newest
+
     def decided(self, mark):
         return self.newest(mark if self.is_decided else None)
 
@@ -77,3 +79,14 @@ def test_a_client_remembers_only_a_decided_delegate(monkeypatch, is_decided):
         asyncio.run(known.learn(quorum, [job], "alice"))
         assert known.is_real(job, "alice") == expected
         quorum.marks.clear()
+
+
+@pytest.mark.parametrize(("is_decided", "now"), [(False, 99), (True, 100)], ids=["undecided", "expired"])
+def test_a_held_result_needs_a_decided_delegation_that_is_in_date(monkeypatch, is_decided, now):
+    def check(is_decided, now):
+        asyncio.run(team.require_still_delegated(Stating("bob", f"{'ab' * 16}/100", is_decided), job, lambda: now))
+
+    monkeypatch.setattr(team, "_mark", lambda each: each.delegate.name)
+    job = SimpleNamespace(delegate=SimpleNamespace(name="bob"), owner="lab", owner_identity=Identity.generate().public)
+    check(True, 99)
+    refused(Reason.DELEGATION, check, is_decided, now)

@@ -158,7 +158,8 @@ function delegations(change, state) {
   const marks = [mark("delegations", body.owner, owner, "", list), ...dropped(before?.kept, list, owner)];
   const once = (kind, name) => state.get(kind, name, owner) ?? marks.push(mark(kind, name, owner));
   for (const { id: listed, name, issuer, fingerprint, actions, not_after: end } of list) {
-    once("delegated", `${body.owner}/${H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint)}`);
+    const [who, term] = [`${body.owner}/${H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint)}`, `${listed}/${end}`];
+    if (state.get("delegated", who, owner)?.means !== term) marks.push(mark("delegated", who, owner, term));
     if (actions.includes("store")) once("sealer", `${body.owner}/${fingerprint}`);
     if (actions.includes("store") && change.issued_at < end && end <= state.time) once("undated", listed);
   }

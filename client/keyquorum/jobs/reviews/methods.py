@@ -19,6 +19,7 @@ from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.ledger.data_uses import DataUse, find_uses
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import Session
+from keyquorum.cluster.team import require_still_delegated
 from keyquorum.data.listing import Listing
 from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.jobs.folders.attachments.packages import wheels_for
@@ -351,6 +352,8 @@ class ReviewMethods:
         await self._require_present(manifest.owner, manifest.owner_identity)
         if manifest.delegate is not None and not manifest.delegate.issuer:
             await self._require_present(manifest.delegate.name, manifest.delegate.identity)
+        if (changes := self._session.changes("owner")) is not None:
+            await require_still_delegated(changes, manifest, self._session.clock)
 
     async def _require_present(self, name: str, identity: PublicIdentity) -> None:
         """The last check before a secret goes to an owner. A revoked or replaced identity may be a thief's."""
