@@ -16,10 +16,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import NOT_ACCEPTED, LeaseTerms
 from keyquorum_core.times import duration
+from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.waiting import set_within
 
 __all__ = ["JobLease", "QuorumLease", "Stop", "boottime", "keep", "with_lasting_cause"]
@@ -135,7 +136,7 @@ async def keep(
     try:
         while not lease.over:
             if trying is None and (clock() >= at or soon.is_set()):
-                trying = asyncio.ensure_future(renew())
+                trying = asyncio.ensure_future(_try_renewal(renew))
             if trying is not None and trying.done():
                 try:
                     lease.renew(trying.result())
@@ -161,6 +162,18 @@ async def keep(
             await asyncio.wait([trying])
     assert lease.why is not None  # noqa: S101 - over, so there is a reason
     return lease.why
+
+
+async def _try_renewal(renew: Callable[[], Awaitable[QuorumLease]]) -> QuorumLease:
+    """Raises only :class:`KeyquorumError`. The text of another error is dropped, because it could contain a secret."""
+    try:
+        return await renew()
+    except KeyquorumError:
+        raise
+    # With an answer that breaks its reader, the coordinator could end the task that watches the deadline.
+    except Exception as error:
+        report("renewing a lease", "", error)
+        raise UnavailableError(Reason.INTERNAL, "an unexpected error", actual=type(error).__name__) from None
 
 
 def with_lasting_cause(error: KeyquorumError, quorum: Quorum) -> KeyquorumError:

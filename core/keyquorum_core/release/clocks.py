@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -27,7 +28,8 @@ def about_clocks(errors: Mapping[str, KeyquorumError | None], asked: Iterable[st
     ahead = {}
     for name in asked:
         error = errors.get(name)
-        if error is None or AHEAD not in error.details:
+        # A refusal is not signed, so the coordinator can write any text there.
+        if error is None or not re.fullmatch("-?[0-9]{1,12}", error.details.get(AHEAD, "")):
             return ""
         ahead[name] = int(error.details[AHEAD])
     signs = {seconds > 0 for seconds in ahead.values()}

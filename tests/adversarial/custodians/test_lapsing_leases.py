@@ -181,6 +181,25 @@ async def test_g5_a_coordinator_that_keeps_renewals_back_ends_the_job_at_the_dea
         lapsed(here, job, await run)
 
 
+class Stalls(FakeCluster):
+    """Never sends the last byte of a bundle, so the worker has plaintext, but no program to stop."""
+
+    async def Download(self, request: pb.DownloadRequest, context: Any) -> AsyncIterator[pb.DownloadChunk]:
+        yield pb.DownloadChunk(data=self.bundle_of(self.jobs[request.job_id])[:-1])
+        await asyncio.sleep(3600)
+
+
+async def test_g5_a_malformed_refusal_keeps_no_plaintext_beyond_the_lease(tmp_path: Path) -> None:
+    async with scene(Stalls, tmp_path) as here:
+        job = here.cluster.submit({"main.py": WAITS, "weights": bytes(3 << 20)})
+        run = asyncio.create_task(here.run(job))
+        await here.until(lambda: any(here.scratch.rglob("main.py")))
+        for custodian in here.cluster.custodians.values():
+            custodian.refusal = RefusedError(Reason.REVOKED, "no more", details={"clock_ahead": "soon"})
+        here.clock.ahead += 290
+        lapsed(here, job, await asyncio.wait_for(run, 20))
+
+
 async def test_g5_a_coordinator_that_is_gone_ends_the_job_at_the_deadline(tmp_path: Path) -> None:
     async with scene(FakeCluster, tmp_path) as here:
         job = here.cluster.submit({"main.py": WAITS})

@@ -256,6 +256,14 @@ async def test_renewed_leases_keep_the_ranks_running():
         assert [(each.meeting.leased, each.lease.over) for each in ranks] == [(True, False)] * 2
 
 
+async def test_a_rank_that_can_no_longer_read_notes_ends_its_lease():
+    board = Board()
+    async with running(board) as (first, _):
+        board.lie = lambda seat, said: said[2]
+        await asyncio.wait_for(until(lambda: first.lease.over), 10)
+        assert first.lease.why.reason is Reason.UNAVAILABLE
+
+
 async def test_a_broken_link_ends_the_attempt():
     async with running(Board()) as (first, _):
         first.meeting.network.why = "nothing from rank 1"

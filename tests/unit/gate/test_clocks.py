@@ -48,6 +48,12 @@ def test_another_clock_is_named_if_it_is_the_only_one() -> None:
     assert about_clocks(both, both) == ""
 
 
+@pytest.mark.parametrize("ahead", ["", "soon", "1.5", "9" * 20])
+def test_a_malformed_difference_names_no_clock(ahead: str) -> None:
+    errors = dict.fromkeys(("ch-1", "is-1"), RefusedError(Reason.STALE, "old", details={"clock_ahead": ahead}))
+    assert about_clocks(errors, errors) == ""
+
+
 @pytest.mark.parametrize(("ahead", "said"), [(600, "10 min ahead of"), (-600, "10 min behind"), (5, None)])
 def test_a_caller_learns_that_its_clock_and_the_servers_differ(
     ahead: int, said: str | None, monkeypatch: pytest.MonkeyPatch

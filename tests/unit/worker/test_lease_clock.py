@@ -157,6 +157,15 @@ async def test_a_refusal_that_time_does_not_cure_ends_it_at_once(reason: Reason)
 
 
 @pytest.mark.usefixtures("quick")
+async def test_an_unexpected_error_of_a_renewal_leaves_the_deadline_in_force() -> None:
+    clock = Clock(0.5)
+    lease = JobLease(QuorumLease(clock.now, TERMS), clock)
+    why, events = await kept(lease, clock, lambda: int("soon"))
+    assert "ended before it was renewed" in why.message
+    assert events.count("the lease was not renewed") > 1
+
+
+@pytest.mark.usefixtures("quick")
 async def test_a_renewal_that_hangs_does_not_outlive_the_lease() -> None:
     clock = Clock(0.5)
     lease = JobLease(QuorumLease(clock.now, TERMS), clock)

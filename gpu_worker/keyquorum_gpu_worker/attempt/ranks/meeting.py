@@ -113,6 +113,10 @@ class Meeting:
             return error
         except KeyquorumError as error:
             lease.end(error)
+        # The program must not go on while nothing watches the leases of the other ranks.
+        except Exception as error:
+            message = "an unexpected error ended the exchange of notes"
+            lease.end(UnavailableError(Reason.UNAVAILABLE, message, actual=type(error).__name__))
         finally:
             watching.cancel()
         return await asyncio.Future[KeyquorumError]()  # the lease's end stops the job
