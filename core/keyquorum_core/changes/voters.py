@@ -56,7 +56,8 @@ class Voters:
         if self.roster.log_key != later.log_key:
             return True
         # A thief could have cosigned for an absent custodian, while the witnesses followed that custodian's fork.
-        if absent & stolen and self.trust.decides(self.trust.independent.keys() - cosigned):
+        # Only as many witnesses as can decide exclude that, because a corrupt one cosigns both histories.
+        if absent & stolen and len(self.trust.independent.keys() & cosigned) < self.trust.needed:
             return True
         is_voter = reader in self.custodians - stolen
         for corrupt in later.quorum_of().maximal_unqualified_sets:

@@ -27,12 +27,12 @@ three, five = missed.three, missed.five
 NEWCOMERS = ("se-1", "se-2", "se-3")
 
 
-def witnessed(committee):
-    """All custodians confirm a roster with a witness. Returns a fork that begins there."""
-    next_roster(committee, witnesses=(add_witness(committee),))
-    vouch(committee, keys=["w1"])
+def witnessed(committee, names=("w1",)):
+    """All custodians confirm a roster with these witnesses. Returns a fork that begins there."""
+    next_roster(committee, witnesses=tuple(add_witness(committee, name) for name in names))
+    vouch(committee, keys=names)
     enter_offers(committee, *committee.ids)
-    vouch(committee, keys=["w1"])
+    vouch(committee, keys=names)
     return committee.ledger.fork(committee.ledger.size)
 
 
@@ -42,8 +42,12 @@ def steal(committee, fork, name):
 
 @pytest.fixture
 def renewed(five):
-    """A thief cosigns a withdrawal for no-1, and the roster with its new keys. The witness sees neither."""
-    fork, change = witnessed(five), withdrawal(five)
+    return renew(five, witnessed(five))
+
+
+def renew(five, fork, witnesses=()):
+    """A thief cosigns a withdrawal for no-1, and the roster with its new keys. Only these ``witnesses`` see them."""
+    change = withdrawal(five)
     before = five.roster_envelope
     steal(five, fork, DECEIVED)
     made = prepared(five, DECEIVED)
@@ -53,7 +57,7 @@ def renewed(five):
     five.ledger.enter(change)
     five.ledger.enter(five.roster_envelope)
     restart_with(five, others(five), before)
-    vouch(five, others(five), ["stolen"])  # they read the roster before they install it
+    vouch(five, others(five), ["stolen", *witnesses])  # they read the roster before they install it
     restart_with(five, others(five), five.roster_envelope)
     assert knowing_decided(five, change) == set(others(five))
     return fork
@@ -72,6 +76,13 @@ def test_a_custodian_whose_new_keys_are_decided_deceives_no_caller(five, renewed
     renewed.enter(change)
     vouch(five, [DECEIVED], ["w1"], renewed)
     assert not (knowing_decided(five, five.roster_envelope) and outcome(five, change, CORRUPT) is Outcome.DECIDED)
+
+
+def test_one_corrupt_witness_of_four_keeps_no_renewed_custodian_in_a_fork(five):
+    fork = renew(five, witnessed(five, ["w1", "w2", "w3", "w4"]), ["w1", "w2"])
+    later(five, fork)
+    vouch(five, [DECEIVED], ["w1", "w3", "w4"], fork)
+    assert not (knowing_decided(five, five.roster_envelope) and DECEIVED in serving(five))
 
 
 @pytest.mark.usefixtures("renewed")
