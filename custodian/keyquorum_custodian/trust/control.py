@@ -163,6 +163,9 @@ class Control:
     def is_retired(self, identity: PublicIdentity) -> bool:
         return bool(self._steps_from(identity))
 
+    def is_retired_for_good(self, identity: PublicIdentity) -> bool:
+        return self._changes.decided(retired(identity.fingerprint)) is not None
+
     def may_seal(self, name: str, owner: PublicIdentity, signer: PublicIdentity) -> bool:
         """Whether ``signer`` is ``owner``, or has inherited what that identity has sealed under this name."""
         if signer == owner:
@@ -282,7 +285,11 @@ class Control:
             return False
         # In a fork, replaced keys and corrupt custodians can end a transfer for which no honest one has vouched.
         words = {each.id: Waited(transfer, each.identity.fingerprint) for each in roster.custodians}
-        return roster.quorum_of().is_qualified({name for name, word in words.items() if self._changes.has(word.topic)})
+        return roster.quorum_of().is_qualified({name for name, word in words.items() if self._is_settled(word.topic)})
+
+    def _is_settled(self, word: Topic) -> bool:
+        # A later fork could add the word of a key whose replacement this custodian has missed.
+        return bool(self._changes.decided(word) or self._changes.kept(word.tag, self._changes.decided_size))
 
     def is_accepted(self, transfer: Bulletin) -> bool:
         """Whether the heir's acceptance of this transfer is in the ledger."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
@@ -169,10 +170,16 @@ class DataNotices:
         # An heir that has lost the name could still sign for the retired identity, and release the next owner's files.
         signer = entered.signer or entered.identity
         name, is_owner = notice.owner, self._is_owner(notice.owner, signer)
-        may_release = notice.change != REGISTER and self._may_release(entered, leaf, entered_after, is_owner=is_owner)
+        may_release, earlier = False, list[PublicIdentity]()
+        # A kept transfer can contradict the log's. One notice must not stop all later epochs and erasures.
+        with suppress(RefusedError):
+            if is_owner:
+                earlier = self._control.earlier(name)
+            if notice.change != REGISTER:
+                may_release = self._may_release(entered, leaf, entered_after, is_owner=is_owner)
         with self._keystore.transaction():
             if is_owner:
-                for each in (signer, *self._control.earlier(name)):
+                for each in (signer, *earlier):
                     self._take_over(notice.key_id, name, _apart(name, each))
             else:
                 name = _apart(name, signer)
@@ -183,6 +190,9 @@ class DataNotices:
         signer, person = entered.signer or entered.identity, entered.delegate
         # The coordinator could enter a removed key's release together with the end of its transfer.
         if entered_after and self._control.is_retired(signer):
+            return False
+        # In a fork, replaced keys can end a stranger's transfer of this name, so that it passes for an earlier owner.
+        if self._control.is_retired(signer) and not self._control.is_retired_for_good(signer):
             return False
         # The ledger lacks the revocations that an admin has installed.
         if self._members.was_revoked(signer, leaf, entered_after, if_unknown=False):

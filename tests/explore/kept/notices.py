@@ -59,7 +59,7 @@ class _Keeper(Custodian):
         self.disk.transaction = lambda **_: nullcontext()
         self.disk.epoch = lambda *_: SimpleNamespace(state="retired")
         super().start()
-        control = SimpleNamespace(has_held=lambda *_: True, earlier=lambda _: ())
+        control = SimpleNamespace(has_held=lambda *_: True, earlier=lambda _: (), is_retired=lambda _: False)
         unused = dict.fromkeys(("withdrawn", "cluster", "me", "identity"))
         members = SimpleNamespace(was_revoked=lambda *_, **__: False, had_left=lambda *_, **__: False)
         notices = DataNotices(self.disk, control, **unused, members=members, ledger_decides=True, clock=lambda: NOW)

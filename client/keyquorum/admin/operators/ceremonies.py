@@ -461,7 +461,8 @@ class Ceremonies:
             with Report(Needs.DECISION, step, warns=False, reason=Reason.LEDGER_UNWITNESSED) as report:
                 if (await report.enter(changes, signed, what, restricts=True)).reached(Needs.DECISION):
                     return
-                stated = (await changes.read([cancellation.topic])).statements.newest(cancellation.topic)
+                # If only a fork has the outcome, the operator must not give up.
+                stated = (await changes.read([cancellation.topic])).statements.decided(cancellation.topic)
                 if stated.means == COMPLETED:
                     raise too_late
         except KeyquorumError as error:
