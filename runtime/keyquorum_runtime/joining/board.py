@@ -13,7 +13,7 @@ from typing import Final, cast
 import grpc
 import grpc.aio
 
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.joining.documents import MAX_DOCUMENT
 from keyquorum_core.joining.link import Link, pin_of
 from keyquorum_protos.v1 import board_pb2 as pb
@@ -52,6 +52,7 @@ class BoardClient:
         with self._stub() as stub:
             for _ in range(2 * MAX_BOARD // MAX_DOCUMENT):
                 answer = stub.Read(pb.ReadBoardRequest(caller=self._caller, known=items), timeout=self._seconds)
+                self._require_answer(answer)
                 host, _, port = answer.moved_to.rpartition(":")
                 # The board could send its members to other machines. So only a link can name a new host.
                 same = host == self.link.address.rpartition(":")[0] and re.fullmatch("[0-9]{1,5}", port)
@@ -74,7 +75,14 @@ class BoardClient:
         request = pb.BoardPass(replica=replica, csr=csr)
         request.MergeFrom(self._caller)
         with self._stub() as stub:
-            return stub.Certify(request, timeout=self._seconds).certificate
+            answer = stub.Certify(request, timeout=self._seconds)
+        self._require_answer(answer)
+        return answer.certificate
+
+    def _require_answer(self, answer: object) -> None:
+        """gRPC returns None if the board ends a call with OK and no message."""
+        if answer is None:
+            raise MalformedError(Reason.MALFORMED, f"the board at {self.link.address} ended a call without an answer")
 
     @contextmanager
     def _stub(self) -> Iterator[BoardStub]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from types import TracebackType
 from typing import Any, Self, cast
@@ -126,4 +126,25 @@ class _Method:
             self._call = cast(Callable[..., Any], getattr(present, self._kind)(*self._given, **self._named))
         if self._channel.metadata:
             named["metadata"] = (*(named.get("metadata") or ()), *self._channel.metadata)
-        return self._call(*given, **named)
+        call, parse = self._call(*given, **named), self._named.get("response_deserializer")
+        if parse is None or self._kind.endswith("_stream"):
+            return call
+        return _AnsweredCall(call, parse)
+
+
+class _AnsweredCall:
+    """A call with one answer. A missing answer counts as an empty one, which the peer could also send."""
+
+    __slots__ = ("_call", "_parse")
+
+    def __init__(self, call: Any, parse: Callable[[bytes], object]) -> None:
+        self._call = call
+        self._parse = parse
+
+    def __await__(self) -> Generator[Any, None, object]:
+        answer = yield from self._call.__await__()
+        # gRPC returns None if the peer ends the call with OK and no message.
+        return self._parse(b"") if answer is None else answer
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._call, name)

@@ -123,7 +123,7 @@ def open_channel(
 
 def open_anonymous_channel(address: str, server_roots: Sequence[bytes], server_name: str) -> grpc.aio.Channel:
     """As :func:`open_channel`, for a caller without a certificate."""
-    return connector(address, server_name)(TlsIdentity(b"", b""), tuple(server_roots))
+    return FollowingChannel(connector(address, server_name), TlsIdentity(b"", b""), server_roots)
 
 
 def connector(address: str, server_name: str, *more: tuple[str, int | str], direct: bool = False) -> Connect:

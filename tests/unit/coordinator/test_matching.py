@@ -71,6 +71,7 @@ def test_custodians_without_whom_there_is_no_quorum_decide(refusals: list[Keyquo
         (Reason.NO_QUORUM, True, False, Cause.CLUSTER),
         (Reason.UNSUPPORTED, True, True, Cause.MISMATCH),
         (Reason.LEASE, True, True, Cause.CLUSTER),
+        (Reason.BLAME, True, True, Cause.JOB),  # no share is missing
         (Reason.DIGEST, True, True, Cause.JOB),
         (Reason.SIGNATURE, True, True, Cause.JOB),
     ],

@@ -103,7 +103,15 @@ def cause_of(
     ):  # some refused, others could not be reached: try another worker
         if cause in causes:
             return cause, _naming_all(causes[cause], refusals)
+    # With wrong shares, one custodian could make a job fail while an honest one restarts.
+    if error.reason is Reason.BLAME and _lacks_a_share(error, quorum):
+        return Cause.CLUSTER, error
     return Cause.CLUSTER if refusals else _of_report(error, valid, reachable), error
+
+
+def _lacks_a_share(error: KeyquorumError, quorum: Quorum) -> bool:
+    """Whether a worker's report names a custodian that gave it no share at all."""
+    return any(name in quorum.ids and not why.startswith(Reason.BLAME) for name, why in error.details.items())
 
 
 def naming_clock(error: KeyquorumError, now: int) -> KeyquorumError:
