@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.one_reading import Reader, from_one_reading
-from keyquorum_core.changes.statement import MAX_ASKED
+from keyquorum_core.changes.statement import MAX_ASKED, TopicState
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
@@ -73,18 +73,38 @@ class KnownDelegates:
 
 @from_one_reading
 async def require_still_delegated(changes: Reader, manifest: Manifest, clock: Callable[[], float]) -> None:
-    """Raises ``DELEGATION`` or ``NO_QUORUM`` unless the delegate in this manifest acts for its owner now."""
-    from keyquorum_core.changes.delegations import no_delegation
+    """Raises ``DELEGATION``, ``REVOKED`` or ``NO_QUORUM`` unless this manifest's delegate acts for its owner now."""
+    from keyquorum_core.changes.delegations import delegations_topic, no_delegation
     from keyquorum_core.changes.owners import ended
+    from keyquorum_core.changes.standing import revoked
 
     if manifest.delegate is None:
         return
-    mark = _mark(manifest)
+    name, signer = manifest.delegate.name, manifest.delegate.identity.fingerprint
+    mark, team, standing = _mark(manifest), delegations_topic(manifest.owner, manifest.owner_identity), revoked(signer)
+    statements = (await changes.read([mark, team, standing])).statements
+    # A workload has no name as an owner, so only this mark shows that its key was stolen.
+    if statements.agreed(f"whether {name} is revoked", lambda each: _is_revoked(each.topic(standing.tag))):
+        raise RefusedError(Reason.REVOKED, f"the operators revoked this identity of {name}", actual=signer)
+    # A new log could have a withheld renewal in place of the removal. Its id has no mark ``ended``.
+    if statements.is_left_out(team):
+        raise RefusedError(
+            Reason.DELEGATION,
+            f"a continuation of the ledger has left out a change of the delegations of {manifest.owner}",
+            next_step=f"The holder of {manifest.owner}'s key must repeat it.",
+        )
     # In a fork, the coordinator could list the member again with a withheld change.
-    last, _, not_after = (await changes.read([mark])).statements.decided(mark).means.partition("/")
+    last, _, not_after = statements.decided(mark).means.partition("/")
     end = ended(manifest.owner_identity, last)
     if not last or (await changes.read([end])).statements.latest(end).digest or clock() >= int(not_after):
-        raise no_delegation(manifest.owner, manifest.delegate.name)
+        raise no_delegation(manifest.owner, name)
+
+
+def _is_revoked(mark: TopicState) -> bool:
+    """A lift counts only once it is decided. So a lost one does not count either."""
+    from keyquorum_core.changes.standing import REVOKED
+
+    return bool(mark.kept) or REVOKED in (mark.newest_means, mark.decided_means)
 
 
 def _mark(manifest: Manifest) -> Topic:

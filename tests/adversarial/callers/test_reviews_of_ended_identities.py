@@ -49,7 +49,7 @@ def folder(tmp_path):
     return job
 
 
-@pytest.mark.parametrize("role", ["grantee", "member", "former member", "reviewer"])
+@pytest.mark.parametrize("role", ["grantee", "member", "former member", "workload", "reviewer"])
 async def test_a_revoked_identity_gets_no_share_of_a_held_result(owners, monkeypatch, role):
     """The receipts are of a quorum here, so they stand for a real run from before the revocation."""
     async with connect(owners.scene) as alice, bobs_profile(owners.scene) as client:
@@ -58,6 +58,9 @@ async def test_a_revoked_identity_gets_no_share_of_a_held_result(owners, monkeyp
         if delegate:
             await alice.team_add("bob", until="1d")
             await alice.team_add("bob", until="2d")
+        if role == "workload":
+            delegate = Delegate("ci", bob.identity.public, "git")
+            await alice.team_add("ci", until="1d", issuer="git", claims={"sub": "app"})
         readers, signer = ([owners.alice, bob], grantee) if role == "reviewer" else ([owners.alice], bob)
         if role == "grantee":
             grantee = bob
