@@ -81,6 +81,7 @@ async def test_a_revoked_identity_gets_no_share_of_a_held_result(owners, monkeyp
             if role == "reviewer":
                 return await alice.grant_show(job, to="bob")
             with await alice.grant_review(job) as review:
+                assert dict(review.facts).get("goes to") == (delegate and f"its delegate {delegate.name}")
                 return await alice.grant_approve(job, review.digest)
 
         await share()

@@ -505,6 +505,7 @@ class ReviewMethods:
         manifest, end = outcome.manifest, result.statement
         facts = [
             ("for", f"{manifest.owner} ({manifest.owner_identity.fingerprint})"),
+            *([("goes to", f"its delegate {manifest.delegate.name}")] if manifest.delegate else []),
             *[("reads", f"{mount}: data set {digest}") for mount, digest in manifest.options.data.items()],
             ("outcome", f"{end.outcome}, exit code {end.exit_code} {end.reason}".strip()),
             ("ran for", duration(end.finished_at - end.started_at)),
