@@ -394,7 +394,7 @@ class Answers:
         if self._attempt is not None and self._attempt.result() is None:
             missing_words = str(self._attempt.missing())
         if self.parts is not None and self.parts.missing:
-            missing_words = f"parts of {', '.join(self.parts.missing)} are missing"
+            missing_words = f"parts of the key of {', '.join(self.parts.missing)} are missing"
         if self._terms is None and self._combiner.result() is not None:
             stated = "; ".join(f"{name}: {terms.words()}" for name, terms in sorted(self._stated.items()))
             missing_words = f"no quorum states the same lease ({stated}), and the coordinator sent no certificate"

@@ -178,6 +178,7 @@ class Rebuilding:
                 " certified with",
                 expected=f"a plan to {expected} it",
                 actual=f"a plan to {plan.kind} it",
+                next_step=f"Run `keyquorum key repair` {'without' if expected is Kind.REPAIR else 'with'} `--replace`.",
             )
         # A rival roster could win, and the seeds would stay with a machine that never was a custodian.
         if plan.kind is Kind.REPLACE and not self._is_decided(plan.target):

@@ -2,10 +2,13 @@
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 from keyquorum.cluster.team import require_still_delegated
+from keyquorum.jobs.outcomes.held import _shares
 from keyquorum_core.changes.delegations import Delegation
 from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.options import JobOptions
@@ -80,3 +83,12 @@ def test_a_workload_stays_revoked_until_its_lift_is_decided(committee):
     committee.open_all()
     vouch(committee)
     review(committee)
+
+
+def test_a_team_learns_that_only_its_delegate_can_open_a_held_result(committee):
+    team, reviewer = committee.owner, SimpleNamespace(name="hospital", identity=Identity.generate().public)
+    lock = SimpleNamespace(job_id="job", grantee=team.name, readers=[team.name], reviewers=[reviewer])
+    own = committee.manifest(options=JobOptions(delegate=WORKLOAD), owner_hpke=team.recipient.public)
+    refused(Reason.APPROVAL, _shares, lock, "", [], team, own)
+    other = replace(own, owner_hpke=RecipientKey.generate(team.recipient.suite).public)
+    assert "held for ci" in refused(Reason.DELEGATION, _shares, lock, "", [], team, other).message

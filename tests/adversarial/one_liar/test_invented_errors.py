@@ -95,7 +95,7 @@ async def test_no_error_hides_the_id_of_a_destruction(scene, monkeypatch):
 
 @pytest.mark.parametrize("reason", [Reason.NOT_FOUND, Reason.STATE])
 async def test_no_error_passes_for_a_cancellation(scene, monkeypatch, reason):
-    step = "Check the id. If it is right, nothing more is needed: the ledger has cancelled it."
+    step = "The ledger has cancelled this id. If you mistyped it, your ceremony goes on."
     async with connect(scene) as operator:
         lie = RefusedError(reason, "there is no such ceremony", next_step=step)
         monkeypatch.setattr(Connection, "unary", AsyncMock(side_effect=lie))

@@ -437,7 +437,7 @@ class Ceremonies:
             # A coordinator can lose a ceremony for which custodians still have open consents.
             if error.reason is Reason.NOT_FOUND and self._profile.roster.cluster_id:
                 await self._cancel_in_ledger(ceremony_id, now)
-                error.next_step = "Check the id. If it is right, nothing more is needed: the ledger has cancelled it."
+                error.next_step = "The ledger has cancelled this id. If you mistyped it, your ceremony goes on."
             elif self._profile.roster.cluster_id:  # the coordinator could write those words into its own error
                 error.next_step = f"{_NOT_CANCELLED} Check the id, and see `keyquorum cluster status`."
             raise

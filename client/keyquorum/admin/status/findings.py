@@ -211,7 +211,7 @@ def key_findings(key: KeyHealth) -> Iterator[Finding]:
         )
     if survival is not None and survival.quorum and survival.losses and not survival.jurisdiction_losses:
         needed = ", ".join(survival.indispensable_jurisdictions)
-        yield Finding(False, about, f"it can lose no jurisdiction: it needs each of {needed}", verified=signed)
+        yield Finding(False, about, f"it cannot lose any of these jurisdictions: {needed}", verified=signed)
     if key.stale:
         yield Finding(
             False, about, f"these custodians lack it and need a repair: {', '.join(key.stale)}", verified=key.verified

@@ -97,10 +97,16 @@ def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys
     # The job's owner gets decisions under the key in its manifest, and a reviewer under the key in its grant.
     own = me.recipient_for(suite_of(manifest.owner_hpke)) if me.name == lock.grantee else me.recipient
     others = {each.name: each.identity for each in lock.reviewers if each.identity != me.identity.public}
+    if others and me.name == lock.grantee and manifest.delegate is not None and own.public != manifest.owner_hpke:
+        raise RefusedError(
+            Reason.DELEGATION,
+            f"the result of job {lock.job_id} is held for {manifest.delegate.name}, who submitted the job",
+            next_step="Fetch it with that key, or submit the job again yourself.",
+        )
     decided = Decision.among(envelopes, subject, me.name, others)
     for name, decision in decided.items():
         if not decision.approved:
-            why = printable(decision.content(own).decode(errors="replace"))
+            why = printable(decision.content(own).decode(errors="replace")) or "no reason was sent"
             raise RefusedError(
                 Reason.APPROVAL,
                 f"{name} refused to pass on the result of job {lock.job_id}: {why}",

@@ -252,9 +252,9 @@ class ReviewMethods:
             to, hpke = outcome.manifest.owner, outcome.manifest.owner_hpke
             try:
                 await self._require_present_submitter(outcome.manifest)
-            except RefusedError:  # the reason could quote the result
+            except RefusedError as error:  # the reason could quote the result
                 hpke = b""
-                _LOG.warning("warning: custodians do not confirm this identity of %s, so it gets no reason", to)
+                _LOG.warning("warning: the refusal is sent without your reason: %s", error.message)
         else:
             request = await self._request_to_me(item_id)
             subject, to, hpke = request.digest, request.sender, request.sender_hpke
