@@ -59,6 +59,9 @@ class Stating:
     def agreed(self, what, value):
         return ()
 
+    def is_left_out(self, topic):
+        return False
+
 
 @pytest.mark.parametrize("is_decided", [False, True])
 def test_a_client_remembers_only_a_decided_transfer(is_decided):
@@ -87,6 +90,7 @@ def test_a_held_result_needs_a_decided_delegation_that_is_in_date(monkeypatch, i
         asyncio.run(team.require_still_delegated(Stating("bob", f"{'ab' * 16}/100", is_decided), job, lambda: now))
 
     monkeypatch.setattr(team, "_mark", lambda each: each.delegate.name)
-    job = SimpleNamespace(delegate=SimpleNamespace(name="bob"), owner="lab", owner_identity=Identity.generate().public)
+    bob = SimpleNamespace(name="bob", identity=Identity.generate().public)
+    job = SimpleNamespace(delegate=bob, owner="lab", owner_identity=Identity.generate().public)
     check(True, 99)
     refused(Reason.DELEGATION, check, is_decided, now)
