@@ -70,11 +70,18 @@ async def test_an_erasure_ends_although_a_custodian_has_forgotten_it(scene, monk
     shutil.copytree(folder, tmp_path / "disk")
     await scene.up(LIAR)
     await without_receipt(scene, monkeypatch)
+    size = scene.committee.nodes[LIAR].witness.size
     await scene.down(LIAR)
     shutil.rmtree(folder)
     shutil.copytree(tmp_path / "disk", folder)
     await scene.up(LIAR)
     await scene.running.server.fanout.ready(10)
+    witness = scene.committee.nodes[LIAR].witness
+    # It raises an alarm if the last quorum's checkpoint has its own cosignature. Otherwise it catches up.
+    await until(lambda: witness.open_alarms or witness.size >= size)
+    for alarm in witness.open_alarms:
+        assert alarm.kind == "rollback"
+        witness.clear(alarm.number, "an old disk")
     assert not await still_open(scene)
     await destroy(scene, "key-1", 1)
 
