@@ -184,7 +184,9 @@ class Making:
         seat = self._seat
         row = seat.row(ceremony_id)
         named = await self._named(headers, make.PARTS_TYPE)
-        request = seat.digest(Step.DELIVER, [*named, *(transcript(p.sender, p.to.encode(), p.sealed) for p in parts)])
+        # A false name could be too long for a label. It is refused below.
+        delivered = [transcript(each.sender[:256], each.to.encode(), each.sealed) for each in parts]
+        request = seat.digest(Step.DELIVER, [*named, *delivered])
         stored = seat.stored(row, Step.DELIVER, request, State.DELIVERED)
         if stored is not None:
             return await self._again(

@@ -30,6 +30,8 @@ class Cause(StrEnum):
     """No worker could run the job. It has failed."""
     MISMATCH = "mismatch"
     """This worker cannot run this job. Both are fine otherwise."""
+    DISPUTED = "disputed"
+    """Some custodians state a mismatch, but the others could still be a quorum."""
     WORKER = "worker"
     """The worker can run no job until its fault is gone."""
     CLUSTER = "cluster"
@@ -96,17 +98,27 @@ def cause_of(
         against = causes.get(cause, {})
         # Without these custodians there is no quorum, so a smaller number cannot decide.
         if against and not quorum.is_qualified(set(quorum.ids) - set(against)):
-            return cause, _naming_all(against, refusals)
-    for cause in (
-        Cause.WORKER,
-        Cause.MISMATCH,
-    ):  # some refused, others could not be reached: try another worker
-        if cause in causes:
-            return cause, _naming_all(causes[cause], refusals)
+            return cause, _naming_all(_without_disputed_regions(against, quorum), refusals)
+    # Some refused, and others could not be reached: try another worker.
+    if Cause.WORKER in causes:
+        return Cause.WORKER, _naming_all(causes[Cause.WORKER], refusals)
+    if Cause.MISMATCH in causes:
+        return Cause.DISPUTED, _naming_all(causes[Cause.MISMATCH], refusals)
     # With wrong shares, one custodian could make a job fail while an honest one restarts.
     if error.reason is Reason.BLAME and _lacks_a_share(error, quorum):
         return Cause.CLUSTER, error
     return Cause.CLUSTER if refusals else _of_report(error, valid, reachable), error
+
+
+def _without_disputed_regions(refusals: Mapping[str, KeyquorumError], quorum: Quorum) -> dict[str, KeyquorumError]:
+    """The refusals. A worker's region stays in them only if there is no quorum without the custodians that name it."""
+    regions = {name: each.actual for name, each in refusals.items() if each.reason is Reason.REGION}
+    shown = {name: copy(each) for name, each in refusals.items()}
+    for name, region in regions.items():
+        # When honest custodians refuse one job, a liar could add a false region, which would stop other jobs.
+        if quorum.is_qualified(other for other in quorum.ids if regions.get(other) != region):
+            shown[name].actual = ""
+    return shown
 
 
 def _lacks_a_share(error: KeyquorumError, quorum: Quorum) -> bool:

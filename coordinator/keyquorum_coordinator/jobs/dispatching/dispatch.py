@@ -303,8 +303,8 @@ class Dispatcher:
             return await self._jobs.finish(job.job_id, job.worker, JobState.FAILED, b"", error, seat=job.seat)
         if cause is Cause.WORKER:
             self.workers.blame(job.worker, shown)
-        elif cause is Cause.MISMATCH:
-            self.workers.part(job.worker, job.job_id, shown)
+        elif cause in (Cause.MISMATCH, Cause.DISPUTED):
+            self.workers.part(job.worker, job.job_id, shown, is_certain=cause is Cause.MISMATCH)
         else:
             self._held_up[job.job_id] = Pause.after(shown, self._held_up.get(job.job_id), now)
         record.returned = job.job_id

@@ -36,8 +36,11 @@ class Pause:
     seconds: float
 
     @staticmethod
-    def after(error: KeyquorumError, before: Pause | None, now: float) -> Pause:
-        seconds = _FIRST_PAUSE if before is None else min(_LONGEST_PAUSE, 3 * before.seconds)
+    def after(error: KeyquorumError, before: Pause | None, now: float, longest: float = _LONGEST_PAUSE) -> Pause:
+        # Jobs that run together come back together. One false refusal of each could cause the longest pause at once.
+        if before is not None and now < before.until:
+            return replace(before, error=error)
+        seconds = _FIRST_PAUSE if before is None else min(longest, 3 * before.seconds)
         return Pause(error, now + seconds, seconds)
 
     def __str__(self) -> str:
@@ -171,13 +174,17 @@ class Workers:
         record.fault = Pause.after(error, record.fault, self._clock())
         return record.fault
 
-    def part(self, name: str, job_id: str, error: KeyquorumError) -> None:
-        """Do not offer the worker this job for a while."""
+    def part(self, name: str, job_id: str, error: KeyquorumError, *, is_certain: bool = True) -> None:
+        """Do not offer the worker this job for a while. Unless the mismatch ``is_certain``, the pause begins short."""
         record, now = self.hear(name), self._clock()
         pause = Pause(error, now + _UNSUITED_SECONDS, _UNSUITED_SECONDS)
-        if error.reason is Reason.REGION and error.actual:
+        # While an honest custodian restarts, a liar could keep each worker from this job, or from all of a region.
+        if not is_certain:
+            pause = Pause.after(error, record.unsuited.get(job_id), now, _UNSUITED_SECONDS)
+        elif error.reason is Reason.REGION and error.actual:
             record.machine, record.refused_region = replace(record.machine, region=error.actual), pause
-        record.unsuited = {job: each for job, each in record.unsuited.items() if now < each.until}
+        # A pause that has ended stays for a while, so that the next one is longer.
+        record.unsuited = {job: each for job, each in record.unsuited.items() if now < each.until + _UNSUITED_SECONDS}
         record.unsuited[job_id] = pause
 
     def prove(self, name: str, job_id: str) -> None:
