@@ -41,6 +41,7 @@ _MAX_CEREMONIES = 10_000
 _NOT_PROMISED = (
     "A coordinator can make a rotation look done, and have new data encrypted under a retired epoch.",
     "A coordinator can withhold rosters, operators' documents and owners' revocations without being noticed.",
+    "A coordinator can hide releases from auditors, with a new ledger or a withheld roster.",
     "Grants, services and data notices may not survive a new or restored custodian.",
     "One lying custodian of three can make jobs fail.",
     "The health of custodians and keys is only the coordinator's word.",
