@@ -80,6 +80,7 @@ from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.ledger.announcements import Announcements
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
 from keyquorum_coordinator.ledger.folder import enter_folder
 from keyquorum_coordinator.ledger.http import LedgerReader
 from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
@@ -224,7 +225,7 @@ class CoordinatorServer:
             on_change=self._say_health,
             keep=partial(keep_newest, config.directory),
         )
-        self._reader = LedgerReader(self.sequencer, self.cosignatures)
+        self._reader = LedgerReader(self.sequencer, self.cosignatures, DecidedRosters(self.changes, trust.roster))
         self.independent = IndependentWitnesses(
             trust.roster.independent,
             self.sequencer,

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum_core.changes.statement import Question
 from keyquorum_local.cluster import Cluster
 from keyquorum_protos.v1.coordinator_pb2 import Outcome
 from scripts.vectors.owners.make_result_vectors import MAGIC, sections
@@ -15,6 +16,9 @@ from tests.support.cluster import KEY, Running, lay_out
 from tests.support.machines import lan
 from tests.support.outside.programs import CACHE, PATIENCE, environment, program, until
 from tests.support.processes.scheduling import other_worker
+from tests.support.scenes.changes import let_ledger_decide, signed_statements
+from tests.support.scenes.ledger_world import TestLog, World
+from tests.support.scenes.promises import open_committee
 
 ROOT = Path(__file__).parents[2]
 TRUST = "--roster", "local/roster.json", "--operators", "local/operators.json"
@@ -118,6 +122,23 @@ def test_it_verifies_the_ledger_and_refuses_a_changed_copy(audit, tmp_path):
     for tile in tmp_path.glob("copy/tile/0/*/*"):
         flip_last_bit(tile)
     assert "LEDGER_PROOF" in audit("ledger", "copy", status=1)
+
+
+def test_a_later_roster_needs_a_quorum_that_states_its_decision(verifier, tmp_path):
+    with open_committee(tmp_path, 3) as (c, _):
+        let_ledger_decide(c)
+        true, other = (
+            signed_statements(c, Question("0" * 32, changes=(each,))) for each in (c.roster.digest, "0" * 64)
+        )
+    served, (first, second, _) = TestLog(World(), c.ledger._leaves), c.ids
+    served.files |= {"checkpoint": c.ledger.cosigned().encode(), f"decided/{first}": true[first]}
+    copy = served.write(tmp_path / "copy")
+    trust = "--roster", "roster.json", "--operators", "operators.json", "--at", int(c.clock())
+    for statement, is_decided in ((true[second], True), (true[first], False), (other[second], False)):
+        (copy / "decided" / second).write_bytes(statement)
+        done = run(c.folder, "node", verifier / "src" / "command.js", *trust, "ledger", copy, "--json")
+        assert done.returncode == 0, done.stderr
+        assert json.loads(done.stdout)["checkpoint"]["decided"] == is_decided
 
 
 def test_it_notices_a_rollback(audit, tmp_path):

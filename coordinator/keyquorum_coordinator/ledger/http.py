@@ -1,9 +1,10 @@
 """Serves the log to readers over HTTP, as specified in C2SP tlog-tiles, on its own port.
 
 The paths are ``/checkpoint``, ``/tile/<L>/<N>[.p/<W>]`` and ``/tile/entries/<N>[.p/<W>]``. In addition,
-``/cosigned/<name>`` is the newest checkpoint that a custodian or an independent witness cosigned. Only GET and HEAD are
-allowed, without queries, and each path has exactly one spelling. The log is public, and its signatures protect it. TLS
-is optional and only hides what a reader requests.
+``/cosigned/<name>`` is the newest checkpoint that a custodian or an independent witness cosigned. ``/decided/<name>``
+is a custodian's statement of the decided rosters. Only GET and HEAD are allowed, without queries, and each path has
+exactly one spelling. The log is public, and its signatures protect it. TLS is optional and only hides what a reader
+requests.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
+from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
@@ -41,7 +43,9 @@ _BACKLOG = 128
 _log = logger()
 
 
-def ledger_app(sequencer: Sequencer, cosignatures: Cosignatures | None = None) -> Starlette:
+def ledger_app(
+    sequencer: Sequencer, cosignatures: Cosignatures | None = None, rosters: DecidedRosters | None = None
+) -> Starlette:
     """The web application with the log's resources."""
 
     async def checkpoint(request: Request) -> Response:
@@ -60,6 +64,16 @@ def ledger_app(sequencer: Sequencer, cosignatures: Cosignatures | None = None) -
             missing = StateError(Reason.NOT_FOUND, "no custodian or witness with this name has cosigned the ledger")
             return _refusal(missing)
         return Response(found.signed.encode(), media_type="text/plain", headers=_CHECKPOINT)
+
+    async def decided(request: Request) -> Response:
+        try:
+            _check_query(request)
+            found = None if rosters is None else await rosters.statement_of(request.path_params["name"])
+        except KeyquorumError as error:
+            return _refusal(error)
+        if found is None:
+            return _refusal(StateError(Reason.NOT_FOUND, "no custodian with this name has stated the decided rosters"))
+        return Response(found, media_type="application/json", headers=_CHECKPOINT)
 
     async def tile(request: Request) -> Response:
         try:
@@ -80,6 +94,7 @@ def ledger_app(sequencer: Sequencer, cosignatures: Cosignatures | None = None) -
         routes=[
             Route("/checkpoint", checkpoint),
             Route("/cosigned/{name}", cosigned),
+            Route("/decided/{name}", decided),
             Route("/tile/{rest:path}", tile),
         ]
     )
@@ -116,8 +131,10 @@ def _refusal(error: KeyquorumError) -> Response:
 class LedgerReader:
     """Serves :func:`ledger_app` in this event loop."""
 
-    def __init__(self, sequencer: Sequencer, cosignatures: Cosignatures | None = None) -> None:
-        self._app = ledger_app(sequencer, cosignatures)
+    def __init__(
+        self, sequencer: Sequencer, cosignatures: Cosignatures | None = None, rosters: DecidedRosters | None = None
+    ) -> None:
+        self._app = ledger_app(sequencer, cosignatures, rosters)
         self._server: EmbeddedServer | None = None
         self._task: asyncio.Task[None] | None = None
 

@@ -25,7 +25,16 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX
 
-__all__ = ["MAX_ASKED", "MAX_ATTACHED", "MAX_OWNERS", "STATEMENT_TYPE", "Question", "Statement", "TopicState"]
+__all__ = [
+    "MAX_ASKED",
+    "MAX_ATTACHED",
+    "MAX_OWNERS",
+    "MAX_PUBLISHED",
+    "STATEMENT_TYPE",
+    "Question",
+    "Statement",
+    "TopicState",
+]
 
 STATEMENT_TYPE: Final = "application/vnd.keyquorum.statement.v1+json"
 MAX_ATTACHED: Final = 30 << 20
@@ -33,6 +42,8 @@ MAX_ATTACHED: Final = 30 << 20
 MAX_ASKED: Final = 1024
 """The most topics, and the most changes, in one question."""
 MAX_OWNERS: Final = 100
+MAX_PUBLISHED: Final = 256 << 10
+"""Bytes for a statement that the log serves to its readers."""
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 _DIGESTS: Final = texts(text(SHA256_HEX), MAX_ASKED)
 _HELD: Final = text("([0-9]{1,16}/[0-9a-f]{64})?")

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.deciding import decisions, is_deciding
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.checkpoints import Checkpoint
@@ -23,7 +24,7 @@ from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import between, moment
 
-__all__ = ["DECISION_AGE", "LogTrust", "QuorumCheckpoint"]
+__all__ = ["DECISION_AGE", "LaterRoster", "LogTrust", "QuorumCheckpoint"]
 
 DECISION_AGE: Final = 86400
 """How many seconds a decision about the history is valid, unless a custodian or auditor configures another age."""
@@ -47,6 +48,16 @@ class QuorumCheckpoint:
 
 
 @dataclass(frozen=True, slots=True)
+class LaterRoster:
+    """A roster that the voters of its predecessor must decide. Until then, its own voters prove nothing."""
+
+    digest: str
+    version: int
+    issued_at: int
+    custodians: Mapping[str, PublicIdentity]
+
+
+@dataclass(frozen=True, slots=True)
 class LogTrust:
     """The keys and rules with which a reader verifies checkpoints."""
 
@@ -59,6 +70,8 @@ class LogTrust:
     """The keys of the witnesses that are not custodians, by name."""
     needed: int = 0
     """How many independent witnesses are enough to decide."""
+    later_roster: LaterRoster | None = field(default=None, compare=False)
+    """The source of these keys. None for a first roster, and for one without an oldest release."""
 
     def open(self, data: bytes) -> SignedCheckpoint:
         """Verify only the log's signatures, with :func:`open_checkpoint`."""

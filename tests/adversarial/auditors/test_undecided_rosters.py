@@ -1,18 +1,30 @@
-"""A reader with an undecided roster can miss releases. Its previous roster and the custodians show that."""
+"""Promise: a reader counts the voters of a later roster only if a quorum states that it is decided (G3)."""
 
 import json
 import time
+from dataclasses import replace
+from unittest.mock import AsyncMock
 
 from keyquorum.cli import run
+from keyquorum.cluster.ledger.export import export
+from keyquorum.cluster.ledger.http import HttpSource
+from keyquorum.cluster.ledger.source import DirectorySource
+from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
+from keyquorum_coordinator.ledger.http import LedgerReader
+from keyquorum_core.changes.statement import Question
+from keyquorum_custodian.server.calls.statements import state
 from tests.adversarial.ledger.test_roster_decisions import CORRUPT, DECEIVED, later, split
+from tests.adversarial.promises.test_keys_as_stated import next_roster, older, scene
 from tests.support.custodian import build_committee
-from tests.support.scenes.changes import ask, let_ledger_decide
+from tests.support.scenes.changes import ask, let_ledger_decide, signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
 from tests.support.scenes.transitions import DAY, FIVE, Clock
 from tests.support.two_faced import TwoFaced
 
+__all__ = ["older", "scene"]
 
-def test_only_the_previous_roster_shows_that_a_new_witness_cosigns_a_fork(tmp_path, capsys):
+
+def test_a_new_witness_proves_no_fork(tmp_path, capsys):
     clock = Clock()
     clock.now = int(time.time()) - 3 * (DAY + 1)
     committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=clock)
@@ -27,11 +39,20 @@ def test_only_the_previous_roster_shows_that_a_new_witness_cosigns_a_fork(tmp_pa
             assert coordinator.release(hidden, *DECEIVED) == dict.fromkeys(DECEIVED)
             signed = coordinator.vouch(public, "no-1")
         assert not ask(committee, names=(*DECEIVED, "no-1")).current
+        digest = committee.roster.digest
+        question = Question("0" * 32, changes=(digest,))
+        stated, lie = (
+            signed_statements(committee, question),
+            replace(state(committee.nodes["no-1"], question), decided=(digest,)),
+        )
+        stated |= {name: lie.sign(committee.nodes[name].identity) for name in CORRUPT}
+        stated[DECEIVED[0]] = stated[CORRUPT[0]]
     finally:
         committee.close()
     served = TestLog(World(), public._leaves)
     witnessed = public.witnesses["w1"].cosign(signed.checkpoint, clock.now)
     served.files["checkpoint"] = signed.with_signatures(*witnessed).encode()
+    served.files |= {f"decided/{name}": each for name, each in stated.items()}
     files = ["--log", str(served.write(tmp_path / "log")), "--operators", str(tmp_path / "operators.json")]
 
     def is_the_only_history(roster):
@@ -40,5 +61,40 @@ def test_only_the_previous_roster_shows_that_a_new_witness_cosigns_a_fork(tmp_pa
         assert run(["ledger", "verify", "--json", "--roster", str(tmp_path / "pinned.json"), *files]) == 0
         return json.loads(capsys.readouterr().out)["decided"]
 
-    assert is_the_only_history(committee.roster_envelope)
     assert not is_the_only_history(previous)
+    assert not is_the_only_history(committee.roster_envelope)
+    run(
+        [
+            "audit",
+            "watch",
+            "--once",
+            "--state",
+            str(tmp_path / "watch"),
+            "--roster",
+            str(tmp_path / "pinned.json"),
+            *files,
+        ]
+    )
+    assert f"states that roster {committee.roster.version} is decided" in " ".join(capsys.readouterr().out.split())
+
+
+async def test_a_copy_of_the_log_proves_the_present_roster_and_the_one_before(scene, tmp_path, monkeypatch):
+    before = scene.committee.roster
+    await next_roster(scene)
+    server, present = scene.running.server, scene.committee.roster
+    await server.witnesses.cosigned(server.sequencer.latest.checkpoint.size)
+    monkeypatch.setattr(server.changes, "ask", asked := AsyncMock(wraps=server.changes.ask))
+    reader = LedgerReader(server.sequencer, server.cosignatures, DecidedRosters(server.changes, present))
+    source = HttpSource(await reader.start("127.0.0.1:0"))
+    try:
+        assert not (await export(source, present.log_trust(), tmp_path / "copy")).gap
+    finally:
+        await source.close()
+        await reader.stop()
+    assert [call.args[0].nonce for call in asked.call_args_list].count("0" * 32) == 1
+
+    async def gap(roster):
+        return (await export(DirectorySource(tmp_path / "copy"), roster.log_trust(), tmp_path / "again")).gap
+
+    assert [await gap(present), await gap(before)] == ["", ""]
+    assert "is decided" in await gap(replace(present, expires_at=present.expires_at - 1))

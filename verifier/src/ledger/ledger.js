@@ -1,9 +1,26 @@
 // Verifies a copy of a ledger: its checkpoint, its leaves and its changes.
 import { ChangeChain } from "../changes/chain.js";
+import { canonicalJson } from "../encoding/json.js";
+import { MiB, parseEnvelope, payloadType, signers } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
 import { signedByLog, verifyCheckpoint } from "./checkpoints.js";
 import { parseLeaf } from "./leaves.js";
 import { verifyLog } from "./tiles.js";
+
+/** The voters of a later roster count only if a quorum states that it is decided (ledger.md, "Readers"). */
+function isDecided(read, roster) {
+  if (!roster.clusterId || roster.fields.version === 1) return true;
+  const states = ([name, identity]) => {
+    try {
+      const envelope = parseEnvelope(read(`decided/${name}`), [payloadType("statement", 1)], MiB / 4);
+      signers(envelope, new Map([[name, identity]]), 1);
+      return canonicalJson(envelope.payload, MiB / 4).decided.includes(roster.digest);
+    } catch {
+      return false; // the copy has only a quorum's statements, and a custodian can lie
+    }
+  };
+  return roster.quorum.qualifies([...roster.custodians].filter(states).map(([name]) => name));
+}
 
 /**
  * `read(path)` returns a file of the copy. `since` has the bytes of an earlier checkpoint that the log must extend.
@@ -11,6 +28,7 @@ import { verifyLog } from "./tiles.js";
  */
 export function verifyLedger(read, roster, times, since) {
   const checkpoint = verifyCheckpoint(read("checkpoint"), roster, times);
+  checkpoint.decided &&= isDecided(read, roster);
   const past = since && signedByLog(since, roster.log);
   const types = {};
   const changes = [];

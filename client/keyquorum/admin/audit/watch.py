@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Set
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -109,7 +109,7 @@ class _Round:
         self.decision = Decision(0, {})
         self.continues: Continuation | None = None
 
-    async def look(self, progress: ProgressCallback) -> QuorumCheckpoint:
+    async def look(self, progress: ProgressCallback, statements: Mapping[str, bytes]) -> QuorumCheckpoint:
         past = None if self._past is None else self._past.saved.past
         deadline = time.monotonic() + self._watching.patience
         while True:
@@ -138,6 +138,7 @@ class _Round:
             known=known,
             leaves=self.added,
             ahead=None if self._past is None else self._past.ahead,
+            statements=statements,
             on_conflict=self.conflict.extend,
         )
         return latest
@@ -149,6 +150,7 @@ class Monitor:
     def __init__(self, source: LogSource, trust: Callable[[], LogTrust], state: WatchState, watching: Watching) -> None:
         self._source, self._trust, self._state, self._watching = source, trust, state, watching
         self._started = int(time.time())
+        self._statements: Mapping[str, bytes] = {}
 
     async def round(self, say: Callable[[Event], None], progress: ProgressCallback = silent) -> None:
         """Check the log once. ``say`` is called with each event, before the monitor stores its new state.
@@ -163,7 +165,7 @@ class Monitor:
         last = self._started if past is None else past.quorum_time
         alarm = asyncio.create_task(self._say_when_stalled(last, say))
         try:
-            latest = await this.look(progress)
+            latest = await this.look(progress, self._statements)
         except KeyquorumError as error:
             say(self._failure(error, past, this))
             if not alarm.done():
@@ -175,6 +177,7 @@ class Monitor:
             self._say_continued(past, this.continues, say)
         self._say_what_was_added(latest, past, this.added, say)
         self._say_if_stalled(latest.quorum_time, say)
+        self._statements = this.decision.statements
         self._say_if_undecided(this.decision, trust, say)
         note, times = latest.signed.encode(), this.decision.times
         if past is None or note != past.note or times != past.vouched or this.decision.ahead != past.ahead:
@@ -214,8 +217,15 @@ class Monitor:
         now, limit = int(time.time()), self._watching.max_decision_age
         if not limit or now - decision.decided_at <= limit:
             return
-        missing = ", ".join(decision.missing(trust, now - limit))
-        message = f"there may be another history: no cosignature from {missing} for more than {duration(limit)}"
+        if now - trust.decided_at(decision.times) > limit:
+            why = (
+                f"no cosignature from {', '.join(decision.missing(trust, now - limit))} for more than {duration(limit)}"
+            )
+        elif trust.later_roster is not None and now - trust.later_roster.issued_at <= limit:
+            return  # a new roster can wait that long for admins
+        else:
+            why = decision.doubt
+        message = f"there may be another history: {why}"
         details = {
             "decided_at": decision.decided_at,
             "max_decision_age": limit,

@@ -60,7 +60,7 @@ def exposure(
     Exit status: 0 the list is complete, 1 an error, 2 wrong usage, 3 the list may lack releases.
     """
     from keyquorum.admin.audit.exposure import Releases, Suspect
-    from keyquorum.cluster.ledger.decision import look_for_decision
+    from keyquorum.cluster.ledger.decision import Decision, look_for_decision
     from keyquorum.cluster.ledger.verification import verify_log
 
     now = int(time.time())
@@ -72,15 +72,16 @@ def exposure(
     inventories = _inventories(inventory or [], profile if roster is None else None)
     suspect = Suspect.named(machine, inventories)
 
-    async def read(source: LogSource) -> tuple[QuorumCheckpoint, int, list[Exposed]]:
+    async def read(source: LogSource) -> tuple[QuorumCheckpoint, Decision, list[Exposed]]:
         latest = (await verify_log(source, who.trust, leaves=releases.add, patience=wait)).latest
         decision = await look_for_decision(
             source, who.trust, latest.signed, now=int(time.time()), max_age=max_age, leaves=releases.add
         )
-        return latest, min(decision.decided_at, latest.quorum_time), await _find(releases, suspect, profile)
+        return latest, decision, await _find(releases, suspect, profile)
 
-    latest, until, found = auditor.read_log(who, log, ca, read)
-    gaps = _gaps(releases, who, fresh=until >= now - max_age)
+    latest, decision, found = auditor.read_log(who, log, ca, read)
+    until = min(decision.decided_at, latest.quorum_time)
+    gaps = _gaps(releases, who, decision.doubt, fresh=until >= now - max_age)
     data_sets: dict[str, bool] = {}
     for each in found:
         data_sets |= {digest: each.certain or data_sets.get(digest, False) for digest in each.data_sets}
@@ -163,9 +164,11 @@ async def _find(releases: Releases, suspect: Suspect, profile: Path | None) -> l
     return found
 
 
-def _gaps(releases: Releases, who: Auditor, *, fresh: bool) -> list[str]:
+def _gaps(releases: Releases, who: Auditor, doubt: str, *, fresh: bool) -> list[str]:
     gaps = []
-    if not fresh:  # an old checkpoint, or one side of a fork, would hide the other releases
+    if doubt:
+        gaps.append(f"{doubt}, so the log may be one side of a fork")
+    elif not fresh:  # an old checkpoint, or one side of a fork, would hide the other releases
         gaps.append(f"the log was not cosigned recently by {who.trust.deciders()}, so it may lack newer releases")
     if releases.continued:
         gaps.append("this log continues an earlier one. Audit a copy of that one too, with --log and its --roster")

@@ -165,6 +165,9 @@ async def decision_of(
 
     limit = DECISION_AGE if max_age is None else max_age
     found = await look_for_decision(source, who.trust, latest.signed, now=now, max_age=limit)
+    if max_age is not None and found.doubt:
+        step = "Verify with the previous roster too, and ask the operators what `keyquorum cluster status` shows."
+        raise RefusedError(Reason.LEDGER_UNWITNESSED, f"there may be another history: {found.doubt}", next_step=step)
     if max_age is not None and now - found.decided_at > max_age:
         raise RefusedError(
             Reason.LEDGER_UNWITNESSED,
@@ -193,6 +196,8 @@ def decision_row(found: Decision, trust: LogTrust, now: int) -> tuple[str, objec
             "the only history",
             f"yes, as of {output.when(found.decided_at)}: enough custodians or witnesses cosigned",
         )
+    if found.doubt:
+        return "THE ONLY HISTORY?", f"unknown: {found.doubt}"
     missing = ", ".join(found.missing(trust, now - DECISION_AGE))
     return "THE ONLY HISTORY?", f"unknown: {missing} did not cosign it in the last {DECISION_AGE // 3600} h"
 

@@ -4,31 +4,36 @@ A quorum's cosignatures show that a log is current. A deciding set
 (:meth:`~keyquorum_core.ledger.log_trust.LogTrust.decides`) is larger than a quorum, and its members may not all be
 reachable at the same time. So the log also serves the newest checkpoint that each custodian and witness cosigned, as
 ``cosigned/<name>``. A consistency proof from the log's tiles shows that this checkpoint belongs to the same history.
+
+The voters of a later roster count only once it is decided. The log serves statements of that as ``decided/<name>``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from keyquorum.cluster.ledger.source import LogSource, read_name
 from keyquorum.cluster.ledger.verification import CONTINUED, Leaves, Verified, verify_since
+from keyquorum_core.changes.statement import MAX_PUBLISHED, Statement
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
-from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust
+from keyquorum_core.ledger.log_trust import DECISION_AGE, LaterRoster, LogTrust
 from keyquorum_core.ledger.merkle import verify_consistency
 from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import Tile
+from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import moment
 
-__all__ = ["COSIGNED", "RECENT", "Decision", "find_gap", "look_for_decision"]
+__all__ = ["COSIGNED", "DECIDED", "RECENT", "Decision", "find_gap", "look_for_decision"]
 
 COSIGNED: Final = "cosigned"
+DECIDED: Final = "decided"
 RECENT: Final = 3600 + 300
 """The longest `cosign_interval` of an idle cluster, and time for the cosigning and for clocks that differ."""
 
@@ -46,6 +51,10 @@ class Decision:
     times: Mapping[str, int]
     notes: Mapping[str, bytes] = field(default_factory=dict)
     ahead: SignedCheckpoint | None = None
+    statements: Mapping[str, bytes] = field(default_factory=dict)
+    """By custodian: its statement that the reader's roster is decided."""
+    doubt: str = ""
+    """Why no cosignature counts, if these statements are too few."""
 
     def missing(self, trust: LogTrust, since: int) -> tuple[str, ...]:
         """The custodians and witnesses that have not cosigned since this time."""
@@ -62,14 +71,15 @@ async def look_for_decision(
     known: Mapping[str, int] | None = None,
     leaves: Leaves | None = None,
     ahead: SignedCheckpoint | None = None,
+    statements: Mapping[str, bytes] | None = None,
     on_conflict: Callable[[list[SignedCheckpoint]], None] = lambda _: None,
 ) -> Decision:
     """Find out when a deciding set last cosigned the history of ``latest``, which the caller has verified.
 
     Other checkpoints are read only if ``latest`` and the times in ``known`` (from an earlier call) show no decision
     within the last ``max_age`` seconds. They can be of a longer log. A caller that must miss no leaf gives ``leaves``,
-    which gets those after ``latest``. ``ahead`` is from the same call as ``known``. ``on_conflict`` gets two
-    checkpoints that do not fit together.
+    which gets those after ``latest``. ``ahead`` is from the same call as ``known``, and ``statements`` from any.
+    ``on_conflict`` gets two checkpoints that do not fit together.
 
     Raises the errors of :meth:`LogSource.read`, and :class:`RefusedError` (``SIGNATURE``, ``LEDGER_FORK``,
     ``LEDGER_PROOF``) if a cosigned checkpoint belongs to another history.
@@ -94,11 +104,7 @@ async def look_for_decision(
             break
         if now - times.get(name, 0) <= max_age:
             continue
-        try:
-            data = await source.read(f"{COSIGNED}/{name}", MAX_NOTE)
-        except UnavailableError as error:
-            if error.reason is not Reason.NOT_FOUND:
-                raise
+        if (data := await _if_served(source, f"{COSIGNED}/{name}", MAX_NOTE)) is None:
             continue  # it has never cosigned, or an earlier release serves the log
         signed = trust.open(data)
         # Two checkpoints could each extend ``latest``, and contradict each other.
@@ -114,7 +120,42 @@ async def look_for_decision(
     # A stale quorum could keep cosigning ``latest``, while the others decide a longer log with more releases.
     if leaves is not None and longest is not before:
         await verify_since(source, longest.checkpoint, latest.checkpoint, leaves=leaves)
-    return Decision(trust.decided_at(times), times, notes, None if longest is latest else longest)
+    found = Decision(trust.decided_at(times), times, notes, None if longest is latest else longest)
+    if (roster := trust.later_roster) is None:
+        return found
+    stated = await _statements(source, roster, trust.quorum, statements or {})
+    if trust.quorum.is_qualified(stated):
+        return replace(found, statements=stated)
+    # New voters could cosign a fork, while the earlier ones keep a hidden log going under their roster.
+    return replace(found, decided_at=0, doubt=f"no quorum of custodians states that roster {roster.version} is decided")
+
+
+async def _statements(
+    source: LogSource, roster: LaterRoster, quorum: Quorum, known: Mapping[str, bytes]
+) -> dict[str, bytes]:
+    """Statements that this roster is decided, until they are a quorum. A decision stays true, so any age will do."""
+
+    def confirms(name: str, envelope: bytes) -> bool:
+        with suppress(MalformedError, RefusedError):  # the custodian can lie, or have other keys by now
+            return roster.digest in Statement.verify(envelope, roster.custodians[name]).decided
+        return False
+
+    found = {name: known[name] for name in roster.custodians if name in known and confirms(name, known[name])}
+    for name in roster.custodians:
+        if name not in found and not quorum.is_qualified(found):
+            envelope = await _if_served(source, f"{DECIDED}/{name}", MAX_PUBLISHED)
+            if envelope is not None and confirms(name, envelope):
+                found[name] = envelope
+    return found
+
+
+async def _if_served(source: LogSource, path: str, max_bytes: int) -> bytes | None:
+    try:
+        return await source.read(path, max_bytes)
+    except UnavailableError as error:
+        if error.reason is not Reason.NOT_FOUND:
+            raise
+        return None
 
 
 async def find_gap(source: LogSource, trust: LogTrust, log: Verified, now: int, end: int | None = None) -> str:
@@ -138,6 +179,8 @@ async def find_gap(source: LogSource, trust: LogTrust, log: Verified, now: int, 
         gaps.append(
             f"This log lacks everything after {moment(log.latest.quorum_time)}, when a quorum last cosigned it."
         )
+    elif decision.doubt:
+        gaps.append(f"This log may be one side of a fork: {decision.doubt}.")
     # Corrupt custodians could keep cosigning it, with one that is kept behind.
     elif decision.decided_at < min(end, now - DECISION_AGE):
         gaps.append(f"This log may be one side of a fork. It needs new cosignatures by {trust.deciders()}.")

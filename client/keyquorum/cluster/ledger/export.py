@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum.cluster.ledger.decision import COSIGNED, Decision, find_gap, look_for_decision
+from keyquorum.cluster.ledger.decision import COSIGNED, DECIDED, Decision, find_gap, look_for_decision
 from keyquorum.cluster.ledger.source import CHECKPOINT, DirectorySource, LogSource, read_checkpoint, read_name
 from keyquorum.cluster.ledger.verification import (
     QUORUM_SECONDS,
@@ -147,17 +147,17 @@ def _finish(folder: Path, fetched: Iterable[Path], latest: QuorumCheckpoint, dec
             sync_file(path)
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{folder} can't be written", actual=error.strerror) from None
-    if decision.notes:
-        make_folder(folder / COSIGNED)
-    for name, note in decision.notes.items():
-        replace_file(folder / COSIGNED / name, note)
+    for kind, files in ((COSIGNED, decision.notes), (DECIDED, decision.statements)):
+        for name, data in files.items():
+            make_folder(folder / kind)
+            replace_file(folder / kind / name, data)
     replace_file(folder / CHECKPOINT, latest.signed.encode())
     _drop_old_partials(folder, latest.checkpoint.size)
 
 
 def _drop_old_partials(folder: Path, size: int) -> None:
     """Delete partial tiles that the checkpoint does not need any more, and temporary files of an interrupted copy."""
-    for pattern in ("tile/**/.*", f".{CHECKPOINT}.*.partial", f"{COSIGNED}/.*.partial"):
+    for pattern in ("tile/**/.*", f".{CHECKPOINT}.*.partial", f"{COSIGNED}/.*.partial", f"{DECIDED}/.*.partial"):
         for stray in folder.glob(pattern):
             with contextlib.suppress(OSError):
                 stray.unlink()
