@@ -38,7 +38,7 @@ from keyquorum_gpu_worker.attempt.ranks.meeting import Meeting
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments, open_documents
 from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
-from keyquorum_gpu_worker.coordinator.key_release import obtain_key
+from keyquorum_gpu_worker.coordinator.key_release import may_get_quorum, obtain_key
 from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
 from keyquorum_gpu_worker.coordinator.transfer import CHUNK_BYTES, patient, upload
 from keyquorum_gpu_worker.jail.head_start import HeadStart
@@ -55,6 +55,9 @@ from keyquorum_runtime.rpc.retry import insist
 __all__ = ["JobLostError", "Surroundings", "run_one"]
 
 _RELEASE_REPEATS = 2
+_RUN_SECONDS = 300.0
+"""For so long, a job that spends a run of a grant waits for absent custodians."""
+_LONGEST_PAUSE = 15.0
 _STORING_SECONDS = 120.0
 _FRESH_SECONDS = 1.0
 """For so long, the window statements that came with the job are as good as new ones."""
@@ -192,7 +195,7 @@ class _Work:
                     # The coordinator can keep a rank waiting until its roster is replaced or has ended.
                     roster = await self._newest_roster()
                 self._head_start = head_start_for(around, documents.manifest)
-                combination, grant = await self._obtain_key(documents, keys, roster)
+                combination, grant = await self._obtain_first_key(documents, keys, roster)
             except JobLostError:
                 raise
             except KeyquorumError as error:
@@ -304,6 +307,25 @@ class _Work:
     async def _newest_roster(self) -> Roster:
         around = self._with
         return around.roster if around.newest_roster is None else await around.newest_roster()
+
+    async def _obtain_first_key(
+        self, documents: JobDocuments, keys: JobKeys, roster: Roster
+    ) -> tuple[Combination, QuorumLease]:
+        """A run belongs to ``keys``. A liar could have it entered, and then give no share while another is away."""
+        deadline, pause = time.monotonic() + _RUN_SECONDS, 0.5
+        while True:
+            try:
+                return await self._obtain_key(documents, keys, roster)
+            except KeyquorumError as error:
+                if not self._data.spends_run or not may_get_quorum(error, documents.rules.quorum):
+                    raise
+                if self._stop.is_set() or time.monotonic() + pause > deadline:
+                    raise
+                self._with.said("waiting for custodians, to keep the grant's run", error.as_dict())
+            self._data = JobData(self._with)  # parts and limits must be those of the release that succeeds
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+            roster = await self._newest_roster()
 
     async def _obtain_key(
         self, documents: JobDocuments, keys: JobKeys, roster: Roster

@@ -44,6 +44,8 @@ class JobData:
         self._first: Parts | None = None
         self.granted = False
         """Whether the job reads data of another owner."""
+        self.spends_run = False
+        """Whether a grant limits its runs."""
         self.limits: dict[str, int] | None = None
         """The only files that may leave, each with its largest size. None if there is no limit."""
         self.fixed_modes = False
@@ -88,6 +90,7 @@ class JobData:
         if not self._asked:
             self.reviewers, self.inputs = reviewers, inputs_digest(inputs)
             self._asked, self._first, self.granted, self.limits = True, parts, bool(grants), _limits(grants)
+            self.spends_run = any(grant.runs for grant in grants)
             self.fixed_modes = any(grant.fixes_modes for grant in grants)
         elif _limits(grants) != self.limits or reviewers != self.reviewers:
             raise RefusedError(

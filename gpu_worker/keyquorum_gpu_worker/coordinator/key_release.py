@@ -21,7 +21,8 @@ from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_core.release.answers import Answers
+from keyquorum_core.quorum import Quorum
+from keyquorum_core.release.answers import MAY_PASS, Answers
 from keyquorum_core.release.clocks import EVIDENCE_SECONDS, about_clocks
 from keyquorum_core.release.presentation import sign_presentation
 from keyquorum_core.release.protocol import WINDOW_LIFETIME, WINDOW_SECONDS, Window, open_window
@@ -36,13 +37,14 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 
-__all__ = ["Challenge", "gather", "make_evidence", "obtain_key", "read_windows", "too_slow"]
+__all__ = ["Challenge", "gather", "make_evidence", "may_get_quorum", "obtain_key", "read_windows", "too_slow"]
 
 _RELEASE_SECONDS = 60.0
 _SUSPECT_SECONDS = 1.0  # how long a worker that has the key waits for an answer that may convict a liar
 _RANKS_SECONDS = 10.0  # the same for a rank's first release. The coordinator waits as long for a custodian
 _MAX_STATEMENTS = 256
 _Events = AsyncGenerator[Claimed[pb.AnswerEvent], None]
+_MAY_RETURN = MAY_PASS | {Reason.SEALED, Reason.RESTORED, "no answer"}
 _SIGNED_BUT_WRONG = frozenset({Reason.STALE, Reason.UNKNOWN_CUSTODIAN})
 
 
@@ -232,6 +234,16 @@ async def gather(
         said("no quorum yet", {"answered": answers.answered, "refused": sorted(answers.refused)})
         await asyncio.sleep(pause)
         pause = min(5.0, 2 * pause)
+
+
+def may_get_quorum(error: KeyquorumError, quorum: Quorum) -> bool:
+    """Whether a failed release could succeed once the absent custodians are back."""
+    if error.reason not in (Reason.NO_QUORUM, Reason.BLAME):
+        return False
+    codes = {name: error.details[name].partition(":")[0] for name in quorum.ids if name in error.details}
+    against = {name for name, code in codes.items() if code not in _MAY_RETURN}
+    is_any_away = len(against) < len(codes)
+    return is_any_away and quorum.is_qualified(set(quorum.ids) - against)
 
 
 def too_slow(seconds: float) -> RefusedError | None:

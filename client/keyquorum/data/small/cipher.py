@@ -254,6 +254,7 @@ class AsyncCipher:
 
         :meth:`encrypt` does this itself. A program that seldom encrypts should call this about once a minute, so that
         it has a stock soon after each rotation. It raises an error only if encrypting would fail.
+        To save quota, it can repeat that error for up to a minute after the custodians are back.
         """
         await (await self._source()).prepare()
         return self._seen.epoch

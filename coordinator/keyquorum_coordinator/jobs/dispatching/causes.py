@@ -148,6 +148,9 @@ def _naming_all(deciding: Mapping[str, KeyquorumError], refusals: Mapping[str, K
 
 
 def _of_refusal(refusal: KeyquorumError, valid: bool) -> Cause:
+    # While another custodian is away, a liar can make an honest one wait for a decision. Both would end the job.
+    if refusal.reason is Reason.LEDGER_UNWITNESSED:
+        return Cause.CLUSTER
     check = refusal.details.get("check", "")
     if not check:  # the gate did not decide, for example because the custodian is sealed or cannot be reached
         passing = isinstance(refusal, UnavailableError) or refusal.reason in _PASSING

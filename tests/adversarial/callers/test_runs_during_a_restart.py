@@ -1,0 +1,83 @@
+"""One custodian lies while another one restarts. A job under a grant with one run still completes (G6)."""
+
+import asyncio
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_custodian.server.calls.release_stream import Answering
+from keyquorum_gpu_worker.coordinator import key_release
+from keyquorum_gpu_worker.jail.scratch import choose_base
+from keyquorum_gpu_worker.worker import Worker
+from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
+from tests.adversarial.promises.test_real_epochs import agents_config
+from tests.adversarial.reports.test_earlier_quorums import push
+from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
+from tests.support.client_world import job_folder
+from tests.unit.coordinator.test_matching import QUORUM
+
+__all__ = ["older", "scene", "with_bob"]
+
+USED_UP = RefusedError(Reason.GRANT, "no run is left", details={"check": "runs"})
+
+
+@pytest.fixture
+def scratch():
+    with tempfile.TemporaryDirectory(dir=choose_base(None)) as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
+
+
+async def test_the_job_completes_with_its_only_run(scene, tmp_path, scratch, monkeypatch):
+    liar, away, _ = scene.committee.ids
+    released, requests, has_lied = Answering._released, set(), asyncio.Event()
+
+    def answer(self, request, outcome):
+        if self._node.config.id == liar and request.evidence:
+            requests.add(request.request_id)
+            if len(requests) > 1:  # its first answer lets the coordinator enter the run
+                outcome = USED_UP
+                has_lied.set()
+        return released(self, request, outcome)
+
+    worker = Worker(replace(agents_config(scene, tmp_path / "w"), scratch=scratch))
+    await asyncio.to_thread(worker.prepare)
+    try:
+        async with connect(scene) as alice, bobs_profile(scene) as bob:
+            await push(scene, alice, tmp_path)
+            made = await alice.grant_create("d", to="bob", until="1d", runs=1)
+            folder = job_folder(tmp_path / "job")
+            with (folder / "job.toml").open("a") as file:
+                file.write(f'[data]\n{made.grant.data_sha256} = "/data/d"\n')
+            job = await bob.submit(folder, key="key-1", classification="personal", regions="CH")
+            monkeypatch.setattr(Answering, "_released", answer)
+            await scene.down(away)
+            attempt = asyncio.create_task(worker.one(job.id))
+            attempt.add_done_callback(lambda _: has_lied.set())
+            await asyncio.wait_for(has_lied.wait(), 20)
+            await asyncio.wait([attempt], timeout=0.5)
+            await scene.up(away)
+            end = await attempt
+            assert end.outcome == "completed", end.reason
+            (await bob.result(job.id, timeout=20)).close()
+    finally:
+        await worker.close()
+
+
+@pytest.mark.parametrize("check", ["runs", "data", "delegate"])
+def test_custodians_that_wait_for_a_decision_end_no_job(check):
+    waiting = RefusedError(Reason.LEDGER_UNWITNESSED, "too few have cosigned", details={"check": check})
+    refusals = {"c-0": USED_UP, "c-1": waiting, "c-2": waiting}
+    assert cause_of(USED_UP, refusals, QUORUM, valid=True, reachable=True)[0] is Cause.CLUSTER
+
+
+@pytest.mark.parametrize(
+    ("codes", "waits"), [("BLAME GRANT SEALED", True), ("GRANT GRANT GRANT TIMEOUT", False), ("", False)]
+)
+def test_a_worker_waits_only_if_the_absent_can_complete_a_quorum(codes, waits):
+    details = {f"c-{number}": f"{code}: no" for number, code in enumerate(codes.split())}
+    assert key_release.may_get_quorum(RefusedError(Reason.NO_QUORUM, "no key", details=details), QUORUM) is waits
