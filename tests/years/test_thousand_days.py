@@ -235,6 +235,8 @@ def do_the_yearly_work(site, hospital):
 def lose_a_custodian(site, _):
     """docs/guides/custodian/backup.md"""
     eventually(lambda: len(epochs(site, ROLLING)) > 1, "the rotation that is due", 120)
+    # That rotation can fall into this custodian's restart. With new keys, its repair would need the other admins.
+    eventually(lambda: not any(each["stale"] for each in epochs(site, ROLLING)), "the repair after the rotation", 120)
     vault, backup = site.new_path(), site.new_path()
     unlock = "--recipient-passphrase-file", site.layout.owner_passphrase
     site.run("keyquorum-custodian", "backup", "keygen", vault, *unlock)
