@@ -178,11 +178,15 @@ class Monitor:
         self._say_what_was_added(latest, past, this.added, say)
         self._say_if_stalled(latest.quorum_time, say)
         self._statements = this.decision.statements
-        self._say_if_undecided(this.decision, trust, say)
-        note, times = latest.signed.encode(), this.decision.times
-        if past is None or note != past.note or times != past.vouched or this.decision.ahead != past.ahead:
+        # If the wait began again with each roster, a fork could stay unreported for as long as rosters follow.
+        waits_from = max(this.decision.decided_at, 0 if past is None else past.waits_from)
+        if not waits_from and trust.later_roster is not None:
+            waits_from = trust.later_roster.issued_at
+        self._say_if_undecided(this.decision, trust, waits_from, say)
+        note, times, ahead = latest.signed.encode(), this.decision.times, this.decision.ahead
+        if past is None or (note, times, ahead, waits_from) != (past.note, past.vouched, past.ahead, past.waits_from):
             saved = Saved(latest.checkpoint, continued=False)
-            self._state.save(Remembered(saved, note, latest.quorum_time, times, this.decision.ahead))
+            self._state.save(Remembered(saved, note, latest.quorum_time, times, ahead, waits_from))
 
     def _failure(self, error: KeyquorumError, past: Remembered | None, this: _Round) -> Event:
         now = int(time.time())
@@ -213,7 +217,9 @@ class Monitor:
             message = f"the log has stalled: no quorum has cosigned it for more than {duration(limit)}"
             say(Event(EventKind.STALLED, now, message, {"quorum_time": quorum_time, "max_age": limit}, standing=True))
 
-    def _say_if_undecided(self, decision: Decision, trust: LogTrust, say: Callable[[Event], None]) -> None:
+    def _say_if_undecided(
+        self, decision: Decision, trust: LogTrust, waits_from: int, say: Callable[[Event], None]
+    ) -> None:
         now, limit = int(time.time()), self._watching.max_decision_age
         if not limit or now - decision.decided_at <= limit:
             return
@@ -221,7 +227,7 @@ class Monitor:
             why = (
                 f"no cosignature from {', '.join(decision.missing(trust, now - limit))} for more than {duration(limit)}"
             )
-        elif trust.later_roster is not None and now - trust.later_roster.issued_at <= limit:
+        elif now - waits_from <= limit:
             return  # a new roster can wait that long for admins
         else:
             why = decision.doubt

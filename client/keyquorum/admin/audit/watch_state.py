@@ -34,6 +34,7 @@ class Remembered:
 
     ``note`` is the checkpoint as a signed note. ``quorum_time`` is when a quorum had cosigned it. ``vouched`` says when
     each custodian and witness last cosigned this history. ``ahead`` is a longer log that one of them has cosigned.
+    ``waits_from`` is when the time begins that a new roster has for its decision, or 0 if that is unknown.
     """
 
     saved: Saved
@@ -41,6 +42,7 @@ class Remembered:
     quorum_time: int
     vouched: Mapping[str, int] = field(default_factory=dict)
     ahead: SignedCheckpoint | None = None
+    waits_from: int = 0
 
 
 class WatchState:
@@ -77,13 +79,14 @@ class WatchState:
             times = members.object("vouched")
             vouched = {name: times.integer(name) for name in times.names()}
         ahead = members.text("ahead", max_length=MAX_NOTE) if "ahead" in members else ""
+        waits_from = members.integer("waits_from") if "waits_from" in members else 0
         members.done()
         try:
             saved = open_saved(note.encode(), trust)
             if ahead and saved.continued:  # the new log must continue all that the monitor has read
                 saved = open_saved(ahead.encode(), trust)
             longer = trust.open(ahead.encode()) if ahead and not saved.continued else None
-            return Remembered(saved, note.encode(), quorum_time, {} if saved.continued else vouched, longer)
+            return Remembered(saved, note.encode(), quorum_time, {} if saved.continued else vouched, longer, waits_from)
         except KeyquorumError as error:
             raise RefusedError(
                 error.reason,
@@ -100,6 +103,7 @@ class WatchState:
             "checkpoint": remembered.note.decode(),
             "quorum_time": remembered.quorum_time,
             "vouched": dict(remembered.vouched),
+            "waits_from": remembered.waits_from,
         }
         if remembered.ahead is not None:
             state["ahead"] = remembered.ahead.encode().decode()

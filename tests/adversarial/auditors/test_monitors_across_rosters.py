@@ -1,0 +1,66 @@
+"""Promise: a monitor reports a fork within `max_decision_age`, if it gets each new roster (G3)."""
+
+import time
+from dataclasses import replace
+
+import pytest
+
+from keyquorum.admin.audit.watch import EventKind, Monitor, Watching, WatchState
+from keyquorum.cluster.ledger.source import DirectorySource
+from keyquorum_core.changes.statement import Question
+from tests.adversarial.ledger.test_roster_decisions import CORRUPT, DECEIVED, five, later, older_five, split
+from tests.support.scenes.changes import signed_statements
+from tests.support.scenes.ledger_world import TestLog, World
+from tests.support.scenes.transitions import DAY, serving, vouch
+from tests.support.two_faced import TwoFaced
+
+__all__ = ["five", "older_five"]
+
+
+@pytest.fixture
+def warns(five, tmp_path, monkeypatch):
+    """One round of a monitor that has restarted."""
+    monkeypatch.setattr(time, "time", five.clock)
+    state = WatchState(tmp_path / "watch", tmp_path / "evidence")
+
+    async def look(roster, log, signed):
+        served, events = TestLog(World(), log._leaves), []
+        stated = signed_statements(five, Question("0" * 32, changes=(roster.digest,)))
+        served.files |= {"checkpoint": signed.encode()} | {f"decided/{name}": each for name, each in stated.items()}
+        source = DirectorySource(served.write(tmp_path / f"log-{five.clock.now}-{roster.version}"))
+        await Monitor(source, roster.log_trust, state, Watching(max_decision_age=DAY)).round(events.append)
+        standing = [each.kind for each in events if each.standing]
+        assert standing in ([], [EventKind.UNDECIDED])
+        return bool(standing)
+
+    return look
+
+
+async def test_new_rosters_do_not_put_off_the_warning(five, warns):
+    public, found = five.ledger, []
+    assert not await warns(five.roster, public, public.cosigned())
+    hidden, coordinator = split(five), TwoFaced(five, CORRUPT)
+    for _ in range(3):
+        five.clock.now += DAY * 3 // 4
+        hidden.fill(1)
+        coordinator.vouch(hidden, *DECEIVED)
+        assert serving(five, DECEIVED) == set(DECEIVED)
+        signed = coordinator.vouch(public, "no-1")
+        signed = signed.with_signatures(*public.witnesses["w1"].cosign(signed.checkpoint, five.clock.now))
+        found.append(await warns(replace(five.roster, issued_at=five.clock.now), public, signed))
+    assert found == [False, True, True]
+
+
+async def test_only_the_new_roster_shows_a_fork_of_the_replaced_voters(five, warns):
+    previous = five.roster
+    split(five)
+    vouch(five, (*DECEIVED, "no-1"), CORRUPT)
+    fork = five.ledger.fork(five.ledger.size)
+    fork.fill(2)
+    for _ in range(3):
+        later(five, fork, five.ledger)
+        vouch(five, ["no-1"], (*CORRUPT, "w1"))
+        assert serving(five, ["no-1"]) == {"no-1"}
+        signed = TwoFaced(five, CORRUPT).vouch(fork, *DECEIVED)
+        assert not await warns(previous, fork, signed)  # a stated limit
+    assert await warns(five.roster, fork, signed)
