@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum_coordinator.ledger.decided_rosters import QUESTION
 from keyquorum_core.changes.statement import Question
 from keyquorum_local.cluster import Cluster
 from keyquorum_protos.v1.coordinator_pb2 import Outcome
@@ -124,12 +125,10 @@ def test_it_verifies_the_ledger_and_refuses_a_changed_copy(audit, tmp_path):
     assert "LEDGER_PROOF" in audit("ledger", "copy", status=1)
 
 
-def test_a_later_roster_needs_a_quorum_that_states_its_decision(verifier, tmp_path):
+def test_a_roster_needs_a_quorum_that_states_its_decision(verifier, tmp_path):
     with open_committee(tmp_path, 3) as (c, _):
         let_ledger_decide(c)
-        true, other = (
-            signed_statements(c, Question("0" * 32, changes=(each,))) for each in (c.roster.digest, "0" * 64)
-        )
+        true, other = (signed_statements(c, each) for each in (QUESTION, Question("0" * 32)))
     served, (first, second, _) = TestLog(World(), c.ledger._leaves), c.ids
     served.files |= {"checkpoint": c.ledger.cosigned().encode(), f"decided/{first}": true[first]}
     copy = served.write(tmp_path / "copy")

@@ -11,7 +11,7 @@
 - ``approval_requests``: finds the requests for approvals that concern an owner
 - ``announcements``: records that a custodian announced new operators
 - ``http``: serves the log to readers
-- ``decided_rosters``: the statements that show readers which rosters are decided
+- ``decided_rosters``: the statements that show readers which roster is in force
 - ``stores``: where the log is kept
 - ``witnessing``: has checkpoints cosigned
 - ``restoring``: finds out that leaves were lost, and fetches them

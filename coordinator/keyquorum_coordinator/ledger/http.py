@@ -2,7 +2,7 @@
 
 The paths are ``/checkpoint``, ``/tile/<L>/<N>[.p/<W>]`` and ``/tile/entries/<N>[.p/<W>]``. In addition,
 ``/cosigned/<name>`` is the newest checkpoint that a custodian or an independent witness cosigned. ``/decided/<name>``
-is a custodian's statement of the decided rosters. Only GET and HEAD are allowed, without queries, and each path has
+is a custodian's statement of the decided roster. Only GET and HEAD are allowed, without queries, and each path has
 exactly one spelling. The log is public, and its signatures protect it. TLS is optional and only hides what a reader
 requests.
 """
@@ -72,7 +72,7 @@ def ledger_app(
         except KeyquorumError as error:
             return _refusal(error)
         if found is None:
-            return _refusal(StateError(Reason.NOT_FOUND, "no custodian with this name has stated the decided rosters"))
+            return _refusal(StateError(Reason.NOT_FOUND, "no custodian with this name has stated the decided roster"))
         return Response(found, media_type="application/json", headers=_CHECKPOINT)
 
     async def tile(request: Request) -> Response:

@@ -24,7 +24,7 @@ from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import between, moment
 
-__all__ = ["DECISION_AGE", "LaterRoster", "LogTrust", "QuorumCheckpoint"]
+__all__ = ["DECISION_AGE", "LogTrust", "QuorumCheckpoint", "ReadersRoster"]
 
 DECISION_AGE: Final = 86400
 """How many seconds a decision about the history is valid, unless a custodian or auditor configures another age."""
@@ -48,8 +48,8 @@ class QuorumCheckpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class LaterRoster:
-    """A roster that the voters of its predecessor must decide. Until then, its own voters prove nothing."""
+class ReadersRoster:
+    """The roster of a reader. Its voters prove nothing before it is decided, or after it is replaced."""
 
     digest: str
     version: int
@@ -70,8 +70,8 @@ class LogTrust:
     """The keys of the witnesses that are not custodians, by name."""
     needed: int = 0
     """How many independent witnesses are enough to decide."""
-    later_roster: LaterRoster | None = field(default=None, compare=False)
-    """The source of these keys. None for a first roster, and for one without an oldest release."""
+    roster: ReadersRoster | None = field(default=None, compare=False)
+    """The source of these keys. None if it names no oldest release, because custodians then state nothing."""
 
     def open(self, data: bytes) -> SignedCheckpoint:
         """Verify only the log's signatures, with :func:`open_checkpoint`."""

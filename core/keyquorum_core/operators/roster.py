@@ -48,7 +48,7 @@ from keyquorum_core.encoding.names import PRINCIPAL, check, within
 from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import LogKeys
-from keyquorum_core.ledger.log_trust import LaterRoster, LogTrust
+from keyquorum_core.ledger.log_trust import LogTrust, ReadersRoster
 from keyquorum_core.ledger.notes import MAX_SIGNATURES
 from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.ledger.witness_keys import MAX_WITNESS_KEY
@@ -267,11 +267,9 @@ class Roster:
         if self.log_key is None:
             return None
         independent = {witness.name: witness.keys for witness in self.independent}
-        later = None
-        if self.version > 1 and self.cluster_id:
-            identities = {each.id: each.identity for each in self.custodians}
-            later = LaterRoster(self.digest, self.version, self.issued_at, identities)
-        return LogTrust(self.log_key, self.witnesses(), self.quorum_of(), independent, self.witnesses_needed, later)
+        identities = {each.id: each.identity for each in self.custodians}
+        own = ReadersRoster(self.digest, self.version, self.issued_at, identities) if self.cluster_id else None
+        return LogTrust(self.log_key, self.witnesses(), self.quorum_of(), independent, self.witnesses_needed, own)
 
     def operator_identities(self) -> dict[str, PublicIdentity]:
         """Operators by name. The next roster and ceremony plans are verified with their identities."""

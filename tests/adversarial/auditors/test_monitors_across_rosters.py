@@ -1,4 +1,4 @@
-"""Promise: a monitor reports a fork within `max_decision_age`, if it gets each new roster (G3)."""
+"""Promise: a monitor reports a fork within `max_decision_age`, with an undecided or replaced roster too (G3)."""
 
 import time
 from dataclasses import replace
@@ -7,7 +7,7 @@ import pytest
 
 from keyquorum.admin.audit.watch import EventKind, Monitor, Watching, WatchState
 from keyquorum.cluster.ledger.source import DirectorySource
-from keyquorum_core.changes.statement import Question
+from keyquorum_coordinator.ledger.decided_rosters import QUESTION
 from tests.adversarial.ledger.test_roster_decisions import CORRUPT, DECEIVED, five, later, older_five, split
 from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
@@ -23,9 +23,9 @@ def warns(five, tmp_path, monkeypatch):
     monkeypatch.setattr(time, "time", five.clock)
     state = WatchState(tmp_path / "watch", tmp_path / "evidence")
 
-    async def look(roster, log, signed):
+    async def look(roster, log, signed, stated=None):
         served, events = TestLog(World(), log._leaves), []
-        stated = signed_statements(five, Question("0" * 32, changes=(roster.digest,)))
+        stated = stated or signed_statements(five, QUESTION)
         served.files |= {"checkpoint": signed.encode()} | {f"decided/{name}": each for name, each in stated.items()}
         source = DirectorySource(served.write(tmp_path / f"log-{five.clock.now}-{roster.version}"))
         await Monitor(source, roster.log_trust, state, Watching(max_decision_age=DAY)).round(events.append)
@@ -51,8 +51,8 @@ async def test_new_rosters_do_not_put_off_the_warning(five, warns):
     assert found == [False, True, True]
 
 
-async def test_only_the_new_roster_shows_a_fork_of_the_replaced_voters(five, warns):
-    previous = five.roster
+async def test_a_replaced_roster_proves_no_fork(five, warns):
+    previous, old, found = five.roster, signed_statements(five, QUESTION), []
     split(five)
     vouch(five, (*DECEIVED, "no-1"), CORRUPT)
     fork = five.ledger.fork(five.ledger.size)
@@ -62,5 +62,8 @@ async def test_only_the_new_roster_shows_a_fork_of_the_replaced_voters(five, war
         vouch(five, ["no-1"], (*CORRUPT, "w1"))
         assert serving(five, ["no-1"]) == {"no-1"}
         signed = TwoFaced(five, CORRUPT).vouch(fork, *DECEIVED)
-        assert not await warns(previous, fork, signed)  # a stated limit
+        found.append(await warns(previous, fork, signed, old))
+    assert found == [False, True, True]
+    five.clock.now += 1
+    assert await warns(previous, fork, signed)
     assert await warns(five.roster, fork, signed)

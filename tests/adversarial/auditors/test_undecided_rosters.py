@@ -1,4 +1,4 @@
-"""Promise: a reader counts the voters of a later roster only if a quorum states that it is decided (G3)."""
+"""Promise: a reader counts the voters of its roster only if a quorum states that it is in force (G3)."""
 
 import json
 import time
@@ -9,9 +9,10 @@ from keyquorum.cli import run
 from keyquorum.cluster.ledger.export import export
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum.cluster.ledger.source import DirectorySource
-from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
+from keyquorum_coordinator.ledger.decided_rosters import QUESTION, DecidedRosters
 from keyquorum_coordinator.ledger.http import LedgerReader
-from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.statement import TopicState
+from keyquorum_core.changes.topics import ROSTER
 from keyquorum_custodian.server.calls.statements import state
 from tests.adversarial.ledger.test_roster_decisions import CORRUPT, DECEIVED, later, split
 from tests.adversarial.promises.test_keys_as_stated import next_roster, older, scene
@@ -39,12 +40,8 @@ def test_a_new_witness_proves_no_fork(tmp_path, capsys):
             assert coordinator.release(hidden, *DECEIVED) == dict.fromkeys(DECEIVED)
             signed = coordinator.vouch(public, "no-1")
         assert not ask(committee, names=(*DECEIVED, "no-1")).current
-        digest = committee.roster.digest
-        question = Question("0" * 32, changes=(digest,))
-        stated, lie = (
-            signed_statements(committee, question),
-            replace(state(committee.nodes["no-1"], question), decided=(digest,)),
-        )
+        stated, false = signed_statements(committee, QUESTION), TopicState(ROSTER.tag, decided=committee.roster.digest)
+        lie = replace(state(committee.nodes["no-1"], QUESTION), topics=(false,), decided_at=clock.now)
         stated |= {name: lie.sign(committee.nodes[name].identity) for name in CORRUPT}
         stated[DECEIVED[0]] = stated[CORRUPT[0]]
     finally:
@@ -75,10 +72,10 @@ def test_a_new_witness_proves_no_fork(tmp_path, capsys):
             *files,
         ]
     )
-    assert f"states that roster {committee.roster.version} is decided" in " ".join(capsys.readouterr().out.split())
+    assert f"states that roster {committee.roster.version} is in force" in " ".join(capsys.readouterr().out.split())
 
 
-async def test_a_copy_of_the_log_proves_the_present_roster_and_the_one_before(scene, tmp_path, monkeypatch):
+async def test_a_copy_of_the_log_proves_only_the_present_roster(scene, tmp_path, monkeypatch):
     before = scene.committee.roster
     await next_roster(scene)
     server, present = scene.running.server, scene.committee.roster
@@ -96,5 +93,6 @@ async def test_a_copy_of_the_log_proves_the_present_roster_and_the_one_before(sc
     async def gap(roster):
         return (await export(DirectorySource(tmp_path / "copy"), roster.log_trust(), tmp_path / "again")).gap
 
-    assert [await gap(present), await gap(before)] == ["", ""]
-    assert "is decided" in await gap(replace(present, expires_at=present.expires_at - 1))
+    assert not await gap(present)
+    assert "undecided or replaced" in await gap(before)
+    assert "undecided or replaced" in await gap(replace(present, expires_at=present.expires_at - 1))

@@ -1,20 +1,23 @@
 // Verifies a copy of a ledger: its checkpoint, its leaves and its changes.
 import { ChangeChain } from "../changes/chain.js";
+import { tagOf } from "../changes/state.js";
 import { canonicalJson } from "../encoding/json.js";
-import { MiB, parseEnvelope, payloadType, signers } from "../encoding/signatures.js";
+import { MiB, parseEnvelope, payloadType, signedBy } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
 import { signedByLog, verifyCheckpoint } from "./checkpoints.js";
 import { parseLeaf } from "./leaves.js";
 import { verifyLog } from "./tiles.js";
 
-/** The voters of a later roster count only if a quorum states that it is decided (ledger.md, "Readers"). */
-function isDecided(read, roster) {
-  if (!roster.clusterId || roster.fields.version === 1) return true;
+const DAY = 86400;
+
+/** The voters of a roster count only while a quorum states that it is in force (ledger.md, "Readers"). */
+function isInForce(read, roster, time) {
+  if (!roster.clusterId) return true;
   const states = ([name, identity]) => {
     try {
       const envelope = parseEnvelope(read(`decided/${name}`), [payloadType("statement", 1)], MiB / 4);
-      signers(envelope, new Map([[name, identity]]), 1);
-      return canonicalJson(envelope.payload, MiB / 4).decided.includes(roster.digest);
+      const { topics, decided_at: until } = canonicalJson(signedBy(envelope, identity), MiB / 4);
+      return until >= time - DAY && topics.some((each) => each.tag === tagOf("roster") && each.decided === roster.digest);
     } catch {
       return false; // the copy has only a quorum's statements, and a custodian can lie
     }
@@ -28,7 +31,7 @@ function isDecided(read, roster) {
  */
 export function verifyLedger(read, roster, times, since) {
   const checkpoint = verifyCheckpoint(read("checkpoint"), roster, times);
-  checkpoint.decided &&= isDecided(read, roster);
+  checkpoint.decided &&= isInForce(read, roster, checkpoint.quorumTime);
   const past = since && signedByLog(since, roster.log);
   const types = {};
   const changes = [];

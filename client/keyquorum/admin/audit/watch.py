@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -109,7 +109,7 @@ class _Round:
         self.decision = Decision(0, {})
         self.continues: Continuation | None = None
 
-    async def look(self, progress: ProgressCallback, statements: Mapping[str, bytes]) -> QuorumCheckpoint:
+    async def look(self, progress: ProgressCallback) -> QuorumCheckpoint:
         past = None if self._past is None else self._past.saved.past
         deadline = time.monotonic() + self._watching.patience
         while True:
@@ -138,7 +138,6 @@ class _Round:
             known=known,
             leaves=self.added,
             ahead=None if self._past is None else self._past.ahead,
-            statements=statements,
             on_conflict=self.conflict.extend,
         )
         return latest
@@ -150,7 +149,6 @@ class Monitor:
     def __init__(self, source: LogSource, trust: Callable[[], LogTrust], state: WatchState, watching: Watching) -> None:
         self._source, self._trust, self._state, self._watching = source, trust, state, watching
         self._started = int(time.time())
-        self._statements: Mapping[str, bytes] = {}
 
     async def round(self, say: Callable[[Event], None], progress: ProgressCallback = silent) -> None:
         """Check the log once. ``say`` is called with each event, before the monitor stores its new state.
@@ -165,7 +163,7 @@ class Monitor:
         last = self._started if past is None else past.quorum_time
         alarm = asyncio.create_task(self._say_when_stalled(last, say))
         try:
-            latest = await this.look(progress, self._statements)
+            latest = await this.look(progress)
         except KeyquorumError as error:
             say(self._failure(error, past, this))
             if not alarm.done():
@@ -177,11 +175,10 @@ class Monitor:
             self._say_continued(past, this.continues, say)
         self._say_what_was_added(latest, past, this.added, say)
         self._say_if_stalled(latest.quorum_time, say)
-        self._statements = this.decision.statements
         # If the wait began again with each roster, a fork could stay unreported for as long as rosters follow.
         waits_from = max(this.decision.decided_at, 0 if past is None else past.waits_from)
-        if not waits_from and trust.later_roster is not None:
-            waits_from = trust.later_roster.issued_at
+        if not waits_from and trust.roster is not None:
+            waits_from = trust.roster.issued_at
         self._say_if_undecided(this.decision, trust, waits_from, say)
         note, times, ahead = latest.signed.encode(), this.decision.times, this.decision.ahead
         if past is None or (note, times, ahead, waits_from) != (past.note, past.vouched, past.ahead, past.waits_from):
@@ -228,7 +225,7 @@ class Monitor:
                 f"no cosignature from {', '.join(decision.missing(trust, now - limit))} for more than {duration(limit)}"
             )
         elif now - waits_from <= limit:
-            return  # a new roster can wait that long for admins
+            return  # a new roster can take that long to be decided, and to reach this monitor
         else:
             why = decision.doubt
         message = f"there may be another history: {why}"

@@ -166,7 +166,7 @@ async def _find(releases: Releases, suspect: Suspect, profile: Path | None) -> l
 
 def _gaps(releases: Releases, who: Auditor, doubt: str, *, fresh: bool) -> list[str]:
     gaps = []
-    if doubt:
+    if doubt and not fresh:
         gaps.append(f"{doubt}, so the log may be one side of a fork")
     elif not fresh:  # an old checkpoint, or one side of a fork, would hide the other releases
         gaps.append(f"the log was not cosigned recently by {who.trust.deciders()}, so it may lack newer releases")

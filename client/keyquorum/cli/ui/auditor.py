@@ -165,10 +165,10 @@ async def decision_of(
 
     limit = DECISION_AGE if max_age is None else max_age
     found = await look_for_decision(source, who.trust, latest.signed, now=now, max_age=limit)
-    if max_age is not None and found.doubt:
-        step = "Verify with the previous roster too, and ask the operators what `keyquorum cluster status` shows."
-        raise RefusedError(Reason.LEDGER_UNWITNESSED, f"there may be another history: {found.doubt}", next_step=step)
     if max_age is not None and now - found.decided_at > max_age:
+        if found.doubt:
+            step = "Get the roster that is in force from an operator."
+            raise RefusedError(Reason.LEDGER_UNWITNESSED, found.doubt, next_step=step)
         raise RefusedError(
             Reason.LEDGER_UNWITNESSED,
             "too few custodians or witnesses cosigned this history to rule out a second one",

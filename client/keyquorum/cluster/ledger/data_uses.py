@@ -95,7 +95,7 @@ async def _scan(
         lack = f"this log may lack the uses after {moment(until)}" if until else "this log may be one side of a fork"
         if not log or local_folder(log) is None:
             step = "See `keyquorum cluster status`. To read it anyway, copy it with `keyquorum ledger export`."
-            raise RefusedError(Reason.STALE, lack, next_step=step)
+            raise RefusedError(Reason.STALE, lack, actual=decision.doubt or None, next_step=step)
         warn(lack)
     if verified.continued:
         warn(CONTINUED)

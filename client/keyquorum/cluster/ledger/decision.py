@@ -5,7 +5,7 @@ A quorum's cosignatures show that a log is current. A deciding set
 reachable at the same time. So the log also serves the newest checkpoint that each custodian and witness cosigned, as
 ``cosigned/<name>``. A consistency proof from the log's tiles shows that this checkpoint belongs to the same history.
 
-The voters of a later roster count only once it is decided. The log serves statements of that as ``decided/<name>``.
+The voters of a roster count only while it is in force. The log serves statements of that as ``decided/<name>``.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ from typing import Final
 from keyquorum.cluster.ledger.source import LogSource, read_name
 from keyquorum.cluster.ledger.verification import CONTINUED, Leaves, Verified, verify_since
 from keyquorum_core.changes.statement import MAX_PUBLISHED, Statement
+from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
-from keyquorum_core.ledger.log_trust import DECISION_AGE, LaterRoster, LogTrust
+from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust, ReadersRoster
 from keyquorum_core.ledger.merkle import verify_consistency
 from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_core.ledger.tile_tree import TileTree
@@ -52,9 +53,9 @@ class Decision:
     notes: Mapping[str, bytes] = field(default_factory=dict)
     ahead: SignedCheckpoint | None = None
     statements: Mapping[str, bytes] = field(default_factory=dict)
-    """By custodian: its statement that the reader's roster is decided."""
+    """By custodian: its statement that the reader's roster is in force."""
     doubt: str = ""
-    """Why no cosignature counts, if these statements are too few."""
+    """Why ``decided_at`` is earlier than the cosignatures say, if these statements are too few or too old."""
 
     def missing(self, trust: LogTrust, since: int) -> tuple[str, ...]:
         """The custodians and witnesses that have not cosigned since this time."""
@@ -71,14 +72,13 @@ async def look_for_decision(
     known: Mapping[str, int] | None = None,
     leaves: Leaves | None = None,
     ahead: SignedCheckpoint | None = None,
-    statements: Mapping[str, bytes] | None = None,
     on_conflict: Callable[[list[SignedCheckpoint]], None] = lambda _: None,
 ) -> Decision:
     """Find out when a deciding set last cosigned the history of ``latest``, which the caller has verified.
 
     Other checkpoints are read only if ``latest`` and the times in ``known`` (from an earlier call) show no decision
     within the last ``max_age`` seconds. They can be of a longer log. A caller that must miss no leaf gives ``leaves``,
-    which gets those after ``latest``. ``ahead`` is from the same call as ``known``, and ``statements`` from any.
+    which gets those after ``latest``. ``ahead`` is from the same call as ``known``.
     ``on_conflict`` gets two checkpoints that do not fit together.
 
     Raises the errors of :meth:`LogSource.read`, and :class:`RefusedError` (``SIGNATURE``, ``LEDGER_FORK``,
@@ -121,32 +121,30 @@ async def look_for_decision(
     if leaves is not None and longest is not before:
         await verify_since(source, longest.checkpoint, latest.checkpoint, leaves=leaves)
     found = Decision(trust.decided_at(times), times, notes, None if longest is latest else longest)
-    if (roster := trust.later_roster) is None:
-        return found
-    stated = await _statements(source, roster, trust.quorum, statements or {})
-    if trust.quorum.is_qualified(stated):
-        return replace(found, statements=stated)
-    # New voters could cosign a fork, while the earlier ones keep a hidden log going under their roster.
-    return replace(found, decided_at=0, doubt=f"no quorum of custodians states that roster {roster.version} is decided")
+    return found if trust.roster is None else await _while_in_force(source, trust.roster, trust.quorum, found)
 
 
-async def _statements(
-    source: LogSource, roster: LaterRoster, quorum: Quorum, known: Mapping[str, bytes]
-) -> dict[str, bytes]:
-    """Statements that this roster is decided, until they are a quorum. A decision stays true, so any age will do."""
+async def _while_in_force(source: LogSource, roster: ReadersRoster, quorum: Quorum, found: Decision) -> Decision:
+    """Limit a decision to the time for which a quorum states this roster as the decided one.
 
-    def confirms(name: str, envelope: bytes) -> bool:
+    The voters of an undecided or replaced roster could cosign a fork, while others keep a hidden log going."""
+    statements, times = dict[str, bytes](), dict[str, int]()
+    for name, identity in roster.custodians.items():
+        if quorum.reached(times) >= found.decided_at:
+            break
+        if (envelope := await _if_served(source, f"{DECIDED}/{name}", MAX_PUBLISHED)) is None:
+            continue
         with suppress(MalformedError, RefusedError):  # the custodian can lie, or have other keys by now
-            return roster.digest in Statement.verify(envelope, roster.custodians[name]).decided
-        return False
-
-    found = {name: known[name] for name in roster.custodians if name in known and confirms(name, known[name])}
-    for name in roster.custodians:
-        if name not in found and not quorum.is_qualified(found):
-            envelope = await _if_served(source, f"{DECIDED}/{name}", MAX_PUBLISHED)
-            if envelope is not None and confirms(name, envelope):
-                found[name] = envelope
-    return found
+            stated = Statement.verify(envelope, identity)
+            if stated.decided_at and any(
+                (each.tag, each.decided) == (ROSTER.tag, roster.digest) for each in stated.topics
+            ):
+                # A custodian can learn of cosignatures one round later than a reader.
+                statements[name], times[name] = envelope, stated.decided_at + RECENT
+    if (until := quorum.reached(times)) >= found.decided_at:
+        return replace(found, statements=statements)
+    doubt = f"no quorum of custodians states that roster {roster.version} is in force. It may be undecided or replaced"
+    return replace(found, decided_at=until, statements=statements, doubt=doubt)
 
 
 async def _if_served(source: LogSource, path: str, max_bytes: int) -> bytes | None:
@@ -179,11 +177,10 @@ async def find_gap(source: LogSource, trust: LogTrust, log: Verified, now: int, 
         gaps.append(
             f"This log lacks everything after {moment(log.latest.quorum_time)}, when a quorum last cosigned it."
         )
-    elif decision.doubt:
-        gaps.append(f"This log may be one side of a fork: {decision.doubt}.")
     # Corrupt custodians could keep cosigning it, with one that is kept behind.
     elif decision.decided_at < min(end, now - DECISION_AGE):
-        gaps.append(f"This log may be one side of a fork. It needs new cosignatures by {trust.deciders()}.")
+        why = f": {decision.doubt}" if decision.doubt else f". It needs new cosignatures by {trust.deciders()}"
+        gaps.append(f"This log may be one side of a fork{why}.")
     if hidden:
         gaps.append(f"A custodian or witness has cosigned a longer log, with more releases: {hidden}.")
     return " ".join(gaps)

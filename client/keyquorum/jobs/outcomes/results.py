@@ -193,7 +193,7 @@ class Result:
         """Whether a deciding set has cosigned this checkpoint, which rules out another history of the ledger.
 
         This usually takes up to a minute after the job. If it is false, run `keyquorum ledger verify` later.
-        Only that command also checks that your roster is decided.
+        Only that command also checks that your roster is in force.
         """
         return self._outcome.decided
 
