@@ -137,7 +137,7 @@ class Delegation:
     @property
     def term(self) -> str:
         """``ID/NOT_AFTER``. With it, other owners can ask whether the delegation has ended, without the list."""
-        return f"{self.id}/{self.not_after}"
+        return f"{self.id}/{self.not_after}"  # for programs
 
     def digest(self, owner: PublicIdentity) -> str:
         """The ``delegate_sha256`` in the leaves of its releases."""
