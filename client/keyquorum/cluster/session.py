@@ -24,6 +24,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster, require_in_date
+from keyquorum_runtime.disk.files import local_folder
 from keyquorum_runtime.rpc.claimed import ignored, to_verify
 
 if TYPE_CHECKING:
@@ -168,6 +169,14 @@ class Session:
             if (changes := self.changes("owner")) is not None:
                 # For a question about keys, the coordinator does not wait for a custodian that hangs.
                 await changes.about_keys((), (), (key_id,))
+
+    async def roster_for_log(self, log: str | None) -> Roster:
+        """A replaced roster proves nothing about the log. A copy in a folder is read without a network."""
+        if not (log and local_folder(log)):
+            with suppress(KeyquorumError):  # the log can be read without the coordinator
+                if (changes := self.changes()) is not None:
+                    await changes.about_keys((), (), ())
+        return self.profile.roster
 
     async def require_roster(self, key_id: str) -> None:
         """As :meth:`keep_up`, for a caller that asks about the epoch anyway. It costs nothing until the roster ends."""

@@ -8,6 +8,7 @@ import pytest
 from keyquorum.admin.audit.watch import EventKind, Monitor, Watching, WatchState
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum_coordinator.ledger.decided_rosters import QUESTION
+from keyquorum_custodian.server.calls.statements import state
 from tests.adversarial.ledger.test_roster_decisions import CORRUPT, DECEIVED, five, later, older_five, split
 from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
@@ -67,3 +68,24 @@ async def test_a_replaced_roster_proves_no_fork(five, warns):
     five.clock.now += 1
     assert await warns(previous, fork, signed)
     assert await warns(five.roster, fork, signed)
+
+
+async def test_a_roster_that_the_hidden_log_decides_proves_no_fork(five, warns):
+    public, found = five.ledger, []
+    assert not await warns(five.roster, public, public.cosigned())
+    hidden, coordinator = split(five), TwoFaced(five, CORRUPT)
+    for step in range(4):
+        five.clock.now += DAY * 3 // 4
+        hidden.fill(1)
+        coordinator.vouch(hidden, *DECEIVED)
+        if step == 3:
+            hidden.enter(five.roster_envelope)
+            coordinator.vouch(hidden, *DECEIVED)
+        assert serving(five, DECEIVED) == set(DECEIVED)
+        signed = coordinator.vouch(public, "no-1")
+        signed = signed.with_signatures(*public.witnesses["w1"].cosign(signed.checkpoint, five.clock.now))
+        true = state(five.nodes[DECEIVED[0]], QUESTION)
+        stated = signed_statements(five, QUESTION) | {name: true.sign(five.nodes[name].identity) for name in CORRUPT}
+        found.append(await warns(five.roster, public, signed, stated))
+    assert true.topics[0].decided == five.roster.digest
+    assert found == [False, True, True, True]

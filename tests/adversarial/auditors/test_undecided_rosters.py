@@ -15,7 +15,7 @@ from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_custodian.server.calls.statements import state
 from tests.adversarial.ledger.test_roster_decisions import CORRUPT, DECEIVED, later, split
-from tests.adversarial.promises.test_keys_as_stated import next_roster, older, scene
+from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
 from tests.support.custodian import build_committee
 from tests.support.scenes.changes import ask, let_ledger_decide, signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
@@ -96,3 +96,15 @@ async def test_a_copy_of_the_log_proves_only_the_present_roster(scene, tmp_path,
     assert not await gap(present)
     assert "undecided or replaced" in await gap(before)
     assert "undecided or replaced" in await gap(replace(present, expires_at=present.expires_at - 1))
+
+
+async def test_a_running_program_lists_uses_after_a_new_roster(scene):
+    async with connect(scene) as alice:
+        await next_roster(scene)
+        server = scene.running.server
+        rosters = DecidedRosters(server.changes, scene.committee.roster)
+        reader = LedgerReader(server.sequencer, server.cosignatures, rosters)
+        try:
+            assert await alice.grant_uses("0" * 64, log=await reader.start("127.0.0.1:0")) == ()
+        finally:
+            await reader.stop()

@@ -184,7 +184,7 @@ async def test_each_page_of_the_console_warns_of_a_continued_log(tmp_path):
     read, end = (DirectorySource(tmp_path / "log"), of_profile(tmp_path / "trust/profile.toml")), int(time.time())
     results = {"activity": await count(*read, 2, end), "audit": await make_report(*read, tmp_path / "out", 2, end)}
     pages = {name: page_of(name, result, end) for name, result in results.items()}
-    client = ReviewMethods(Mock(profile=Mock(roster=the_world().roster)))
+    client = ReviewMethods(Mock(roster_for_log=AsyncMock(return_value=the_world().roster)))
     grants = GrantPages(Mock(client=AsyncMock(return_value=client)), print, str(tmp_path / "log"), None)
     pages["uses"] = (await grants.uses(Mock(path_params={"data": DATA}))).body
     pages["report"] = results["audit"].html.read_bytes()

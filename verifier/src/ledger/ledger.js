@@ -11,15 +11,16 @@ import { verifyLog } from "./tiles.js";
 const DAY = 86400;
 
 /** The voters of a roster count only while a quorum states that it is in force (ledger.md, "Readers"). */
-function isInForce(read, roster, time) {
+function isInForce(read, roster, { quorumTime: time, cosigners }) {
   if (!roster.clusterId) return true;
   const states = ([name, identity]) => {
+    if (!cosigners.includes(name)) return false; // its statement could be about a hidden log
     try {
       const envelope = parseEnvelope(read(`decided/${name}`), [payloadType("statement", 1)], MiB / 4);
       const { topics, decided_at: until } = canonicalJson(signedBy(envelope, identity), MiB / 4);
       return until >= time - DAY && topics.some((each) => each.tag === tagOf("roster") && each.decided === roster.digest);
     } catch {
-      return false; // the copy has only a quorum's statements, and a custodian can lie
+      return false; // the copy can lack a statement, and a custodian can lie
     }
   };
   return roster.quorum.qualifies([...roster.custodians].filter(states).map(([name]) => name));
@@ -31,7 +32,7 @@ function isInForce(read, roster, time) {
  */
 export function verifyLedger(read, roster, times, since) {
   const checkpoint = verifyCheckpoint(read("checkpoint"), roster, times);
-  checkpoint.decided &&= isInForce(read, roster, checkpoint.quorumTime);
+  checkpoint.decided &&= isInForce(read, roster, checkpoint);
   const past = since && signedByLog(since, roster.log);
   const types = {};
   const changes = [];

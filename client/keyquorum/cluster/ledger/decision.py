@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum.cluster.ledger.source import LogSource, read_name
@@ -27,7 +27,6 @@ from keyquorum_core.ledger.merkle import verify_consistency
 from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import Tile
-from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import moment
 
@@ -99,8 +98,18 @@ async def look_for_decision(
     notes: dict[str, bytes] = {}
     # The known times could be those of a longer log, which a fork has replaced since.
     longest = before = latest if ahead is None else await longer_of(ahead, latest)
+    statements, stated = ({}, {}) if trust.roster is None else await _read_statements(source, trust.roster)
+
+    def decided_at() -> int:
+        if trust.roster is None:
+            return trust.decided_at(times)
+        # A statement names no tree, so it could come from a hidden log that has decided the same roster.
+        until = trust.quorum.reached({name: min(time, times.get(name, 0)) for name, time in stated.items()})
+        # A custodian can learn of cosignatures one round later than a reader.
+        return min(trust.decided_at(times), until + RECENT) if until else 0
+
     for name in trust.voters:
-        if now - trust.decided_at(times) <= max_age:
+        if now - decided_at() <= max_age:
             break
         if now - times.get(name, 0) <= max_age:
             continue
@@ -120,18 +129,19 @@ async def look_for_decision(
     # A stale quorum could keep cosigning ``latest``, while the others decide a longer log with more releases.
     if leaves is not None and longest is not before:
         await verify_since(source, longest.checkpoint, latest.checkpoint, leaves=leaves)
-    found = Decision(trust.decided_at(times), times, notes, None if longest is latest else longest)
-    return found if trust.roster is None else await _while_in_force(source, trust.roster, trust.quorum, found)
+    until, doubt = decided_at(), ""
+    if trust.roster is not None and until < trust.decided_at(times):
+        version = trust.roster.version
+        doubt = f"no quorum of custodians states that roster {version} is in force. It may be undecided or replaced"
+    return Decision(until, times, notes, None if longest is latest else longest, statements, doubt)
 
 
-async def _while_in_force(source: LogSource, roster: ReadersRoster, quorum: Quorum, found: Decision) -> Decision:
-    """Limit a decision to the time for which a quorum states this roster as the decided one.
+async def _read_statements(source: LogSource, roster: ReadersRoster) -> tuple[dict[str, bytes], dict[str, int]]:
+    """By custodian: its statement that has this roster as the decided one, and the decision time in it.
 
     The voters of an undecided or replaced roster could cosign a fork, while others keep a hidden log going."""
     statements, times = dict[str, bytes](), dict[str, int]()
     for name, identity in roster.custodians.items():
-        if quorum.reached(times) >= found.decided_at:
-            break
         if (envelope := await _if_served(source, f"{DECIDED}/{name}", MAX_PUBLISHED)) is None:
             continue
         with suppress(MalformedError, RefusedError):  # the custodian can lie, or have other keys by now
@@ -139,12 +149,8 @@ async def _while_in_force(source: LogSource, roster: ReadersRoster, quorum: Quor
             if stated.decided_at and any(
                 (each.tag, each.decided) == (ROSTER.tag, roster.digest) for each in stated.topics
             ):
-                # A custodian can learn of cosignatures one round later than a reader.
-                statements[name], times[name] = envelope, stated.decided_at + RECENT
-    if (until := quorum.reached(times)) >= found.decided_at:
-        return replace(found, statements=statements)
-    doubt = f"no quorum of custodians states that roster {roster.version} is in force. It may be undecided or replaced"
-    return replace(found, decided_at=until, statements=statements, doubt=doubt)
+                statements[name], times[name] = envelope, stated.decided_at
+    return statements, times
 
 
 async def _if_served(source: LogSource, path: str, max_bytes: int) -> bytes | None:

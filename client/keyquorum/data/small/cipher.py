@@ -268,7 +268,8 @@ class AsyncCipher:
 
         ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
         """
-        return await find_slot_uses(self._session.profile.roster, self._scope.key_id, log, Path(ca) if ca else None)
+        roster = await self._session.roster_for_log(log)
+        return await find_slot_uses(roster, self._scope.key_id, log, Path(ca) if ca else None)
 
     async def set_oldest(self, epoch: int) -> None:
         """Make the custodians refuse ciphertexts of earlier epochs. A lower number allows them again.

@@ -292,7 +292,8 @@ class ReviewMethods:
         gets a text if the log may lack uses. By default, that is logged.
         """
         digest = data if SHA256_HEX.fullmatch(data) else (await find_data(self._session, data)).digest
-        return await find_uses(self._session.profile.roster, {digest}, log, None if ca is None else Path(ca), warn)
+        roster = await self._session.roster_for_log(log)
+        return await find_uses(roster, {digest}, log, None if ca is None else Path(ca), warn)
 
     async def _mailbox_of(self, owner: str, given: str | os.PathLike[str] | None) -> tuple[PublicIdentity, bytes]:
         """An owner's identity and encryption key."""
