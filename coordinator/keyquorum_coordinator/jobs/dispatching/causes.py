@@ -13,6 +13,7 @@ from enum import StrEnum
 from types import MappingProxyType
 from typing import Final
 
+from keyquorum_core.ceremony.states import State
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.ranks import AGREEMENT_CHECK
 from keyquorum_core.quorum import Quorum
@@ -60,6 +61,8 @@ _RECIPIENT: Final = MappingProxyType(
     }
 )
 _PASSING: Final = frozenset({Reason.SEALED, Reason.RESTORED, Reason.QUOTA, Reason.STATE})
+_LACKING: Final = frozenset({Reason.UNKNOWN_OWNER, Reason.UNKNOWN_KEY, Reason.EPOCH})
+_UNFINISHED: Final = frozenset(State) - {State.ERASED, State.DESTROYED}
 _REPORTED: Final = MappingProxyType(
     {
         Reason.UNSUPPORTED: Cause.MISMATCH,
@@ -92,8 +95,12 @@ def cause_of(
     if EVIDENCE_SECONDS in error.details:  # the custodians only see old nonces; the worker knows why
         return Cause.WORKER, error
     causes: dict[Cause, dict[str, KeyquorumError]] = {}
+    stated = {name: _of_refusal(refusal, valid) for name, refusal in refusals.items()}
+    is_unanimous = all(stated.get(name) is Cause.JOB for name in quorum.ids)
     for name, refusal in refusals.items():
-        causes.setdefault(_of_refusal(refusal, valid), {})[name] = refusal
+        # A liar could end the job together with an honest custodian that has not caught up yet.
+        waits = stated[name] is Cause.JOB and not is_unanimous and _may_lag(refusal)
+        causes.setdefault(Cause.CLUSTER if waits else stated[name], {})[name] = refusal
     for cause in Cause:
         against = causes.get(cause, {})
         # Without these custodians there is no quorum, so a smaller number cannot decide.
@@ -108,6 +115,16 @@ def cause_of(
     if error.reason is Reason.BLAME and _lacks_a_share(error, quorum):
         return Cause.CLUSTER, error
     return Cause.CLUSTER if refusals else _of_report(error, valid, reachable), error
+
+
+def _may_lag(refusal: KeyquorumError) -> bool:
+    """Whether the custodian may only lack an owner's identity, an epoch or the newest list of revocations."""
+    check = refusal.details.get("check")
+    if check == "revocation":
+        return refusal.reason is not Reason.REVOKED
+    if refusal.reason is Reason.KEY_STATE:
+        return refusal.actual in _UNFINISHED
+    return check == "manifest" or refusal.reason in _LACKING
 
 
 def _without_disputed_regions(refusals: Mapping[str, KeyquorumError], quorum: Quorum) -> dict[str, KeyquorumError]:
