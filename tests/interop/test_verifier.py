@@ -132,8 +132,13 @@ def test_a_roster_needs_a_quorum_that_states_its_decision(verifier, tmp_path):
     served, (first, second, _) = TestLog(World(), c.ledger._leaves), c.ids
     served.files |= {"checkpoint": c.ledger.cosigned().encode(), f"decided/{first}": true[first]}
     copy = served.write(tmp_path / "copy")
-    trust = "--roster", "roster.json", "--operators", "operators.json", "--at", int(c.clock())
-    for statement, is_decided in ((true[second], True), (true[first], False), (other[second], False)):
+    trust = "--roster", "roster.json", "--operators", "operators.json", "--at", int(c.clock()) + 60
+    now = int(c.clock())
+    cases = (true[second], now, True), (true[first], now, False), (other[second], now, False)
+    for statement, cosigned_at, is_decided in (*cases, (true[second], now - 2 * 86400, False)):
+        signed = c.ledger.cosigned(by=set(c.ids) - {second}, at=now)
+        lines = c.ledger.witnesses[second].cosign(signed.checkpoint, cosigned_at)
+        (copy / "checkpoint").write_bytes(signed.with_signatures(*lines).encode())
         (copy / "decided" / second).write_bytes(statement)
         done = run(c.folder, "node", verifier / "src" / "command.js", *trust, "ledger", copy, "--json")
         assert done.returncode == 0, done.stderr

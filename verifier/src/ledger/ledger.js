@@ -11,14 +11,15 @@ import { verifyLog } from "./tiles.js";
 const DAY = 86400;
 
 /** The voters of a roster count only while a quorum states that it is in force (ledger.md, "Readers"). */
-function isInForce(read, roster, { quorumTime: time, cosigners }) {
+function isInForce(read, roster, note, times) {
   if (!roster.clusterId) return true;
+  const { cosigners } = verifyCheckpoint(note, roster, times);
   const states = ([name, identity]) => {
     if (!cosigners.includes(name)) return false; // its statement could be about a hidden log
     try {
       const envelope = parseEnvelope(read(`decided/${name}`), [payloadType("statement", 1)], MiB / 4);
       const { topics, decided_at: until } = canonicalJson(signedBy(envelope, identity), MiB / 4);
-      return until >= time - DAY && topics.some((each) => each.tag === tagOf("roster") && each.decided === roster.digest);
+      return until >= times.oldest && topics.some((each) => each.tag === tagOf("roster") && each.decided === roster.digest);
     } catch {
       return false; // the copy can lack a statement, and a custodian can lie
     }
@@ -31,8 +32,9 @@ function isInForce(read, roster, { quorumTime: time, cosigners }) {
  * Returns the checkpoint, the number of leaves of each type, and the change leaves as `{index, bytes}`.
  */
 export function verifyLedger(read, roster, times, since) {
-  const checkpoint = verifyCheckpoint(read("checkpoint"), roster, times);
-  checkpoint.decided &&= isInForce(read, roster, checkpoint);
+  const note = read("checkpoint");
+  const checkpoint = verifyCheckpoint(note, roster, times);
+  checkpoint.decided &&= isInForce(read, roster, note, { ...times, oldest: checkpoint.quorumTime - DAY });
   const past = since && signedByLog(since, roster.log);
   const types = {};
   const changes = [];
