@@ -25,6 +25,7 @@ from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import as_claimed
+from tests.support.scenes.witness_scene import QUORUM
 
 JOB = "a" * 26
 JOB_KEY = DerivedKey(bytes(32), b"the owner has this key".ljust(32), b"")
@@ -149,7 +150,7 @@ async def test_no_worker_is_blamed_when_a_custodian_keeps_the_ranks_from_agreein
     board = Board()
     ranks = Rank(board, "0"), Rank(board, "1", lambda ranks: [key_of(ranks, "lie")])
     assert await verdicts(*ranks) == [Reason.BINDING] * 2
-    assert {cause_of(each.lease.why, {}, None, valid=True, reachable=True)[0] for each in ranks} == {Cause.CLUSTER}
+    assert {cause_of(each.lease.why, {}, QUORUM, valid=True, reachable=True)[0] for each in ranks} == {Cause.CLUSTER}
 
 
 async def test_two_machines_with_one_rank_do_not_both_join():
