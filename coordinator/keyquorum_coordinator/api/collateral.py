@@ -7,6 +7,7 @@ import hashlib
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Any, Final
 
 import grpc.aio
@@ -35,6 +36,8 @@ _NEEDED: Final = 7 * 86400
 _KEPT: Final = 60 * 86400
 _PAGE: Final = 16
 _SECONDS: Final = 30.0
+_MAX_KINDS = 64
+_NO_LIMIT = 2**32
 _REMEDY: Final = "Check `keyquorum collateral refresh`."
 
 
@@ -143,10 +146,17 @@ class CollateralService(CollateralServicer):
             return [f"the newest bundle was not taken, so hosts can hide revocations: {why}"] if bundle.envelope else []
         return list(self._kept[link.id].warnings[:8])
 
+    def _max_ages(self) -> dict[str, int]:
+        """For each kind of collateral, the highest age that a quorum accepts. A liar alone cannot lower it."""
+        stated = {name: kept.max_ages for name, kept in list(self._kept.items())}
+        found = {}
+        for kind in {kind for ages in stated.values() for kind in islice(ages, _MAX_KINDS)}:
+            limits = {name: ages.get(kind, _NO_LIMIT) for name, ages in stated.items()}
+            found[kind] = self._fanout.roster.quorum_of().reached(limits) or _NO_LIMIT
+        return found
+
     def _of_workers(self, states: Mapping[str, bytes], now: int) -> list[str]:
-        ages: dict[str, int] = {}
-        for kept in list(self._kept.values()):
-            ages |= {kind: min(age, ages.get(kind, age)) for kind, age in kept.max_ages.items()}
+        ages = self._max_ages()
         first: dict[str, float] = {}
         due: dict[str, list[tuple[Span, str]]] = {}
         lacking = set()

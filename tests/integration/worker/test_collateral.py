@@ -47,6 +47,7 @@ from tests.support.vendor import development_chip, development_vendor, read_refe
 from tests.support.vendors import azure, clouds, composite, intel_vendor, nvidia
 from tests.support.vendors.vectors import vector
 from tests.support.vendors.vendor_services import DAY, appoint, pcs_answers, vendor_services
+from tests.unit.coordinator.test_matching import QUORUM
 
 OPERATOR, SIGNER = Identity.generate(), Identity.generate()
 BY = Signers("demo", {"olga": OPERATOR.public}, 1)
@@ -440,6 +441,17 @@ def test_of_two_appointments_with_one_version_only_the_ledgers_counts(scene):
     for envelope in (stolen, scene.signed(CUSTODIANS, {}, 1)):
         with pytest.raises(KeyquorumError, match="ROLLBACK"):
             kept.take(envelope, in_ledger)
+
+
+@pytest.mark.parametrize("lie", [{"amd-crl": 1}, {"amd-crl": 900 * DAY}, {}])
+def test_one_custodian_neither_causes_nor_hides_a_warning_of_old_collateral(lie):
+    fanout = SimpleNamespace(roster=SimpleNamespace(quorum_of=lambda: QUORUM))
+    service = at_coordinator.CollateralService(None, fanout, CollectorRegistry(), None)
+    service._kept = {name: pb.KeptCollateral(max_ages={"amd-crl": 40 * DAY}) for name in QUORUM.ids}
+    service._kept[QUORUM.ids[0]] = pb.KeptCollateral(max_ages=lie)
+    span = pb.CollateralSpan(kind="amd-crl", issued_at=0, expires_at=900 * DAY)
+    states = {"gpu-1": pb.CollateralState(spans=[span]).SerializeToString()}
+    assert [len(service._of_workers(states, days * DAY)) for days in (1, 39)] == [0, 1]
 
 
 def test_metrics_show_the_first_end(scene):
