@@ -322,8 +322,10 @@ class _Work:
                 if self._stop.is_set() or time.monotonic() + pause > deadline:
                     raise
                 self._with.said("waiting for custodians, to keep the grant's run", error.as_dict())
-            self._data = JobData(self._with)  # parts and limits must be those of the release that succeeds
-            await asyncio.sleep(pause)
+                self._data = JobData(self._with)  # parts and limits must be those of the release that succeeds
+                await asyncio.sleep(pause)
+                if self._stop.is_set():
+                    raise
             pause = min(2 * pause, _LONGEST_PAUSE)
             roster = await self._newest_roster()
 

@@ -4,6 +4,7 @@ import asyncio
 import tempfile
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -12,6 +13,8 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_gpu_worker.coordinator import key_release
 from keyquorum_gpu_worker.jail.scratch import choose_base
+from keyquorum_gpu_worker.job import _Work
+from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.worker import Worker
 from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.adversarial.promises.test_real_epochs import agents_config
@@ -81,3 +84,12 @@ def test_custodians_that_wait_for_a_decision_end_no_job(check):
 def test_a_worker_waits_only_if_the_absent_can_complete_a_quorum(codes, waits):
     details = {f"c-{number}": f"{code}: no" for number, code in enumerate(codes.split())}
     assert key_release.may_get_quorum(RefusedError(Reason.NO_QUORUM, "no key", details=details), QUORUM) is waits
+
+
+async def test_a_job_that_is_cancelled_while_it_waits_asks_for_no_key_again():
+    away = RefusedError(Reason.NO_QUORUM, "no key", details={"c-0": "SEALED: no"})
+    work = Mock(_stop=Stop(), _obtain_key=AsyncMock(side_effect=away), _newest_roster=AsyncMock())
+    asyncio.get_running_loop().call_soon(work._stop.set)
+    with pytest.raises(RefusedError, match="no key"):
+        await _Work._obtain_first_key(work, Mock(rules=Mock(quorum=QUORUM)), None, None)
+    assert work._obtain_key.await_count == 1
