@@ -1,33 +1,18 @@
-"""Background tasks: loops that outlive their errors, and tasks whose events or result several callers share."""
+"""Background tasks whose events or result several callers share."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Generic, TypeVar, TypeVarTuple
+from typing import Generic, TypeVar
 
-from keyquorum_core.errors import KeyquorumError, failure
-from keyquorum_runtime.system.logs import logger
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["Followed", "Shared", "keep_running"]
+__all__ = ["Followed", "Shared"]
 
 E = TypeVar("E")
 T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
-_RESTART_SECONDS = 1.0
-
-_log = logger()
-
-
-async def keep_running(loop: Callable[[*Ts], Awaitable[None]], *arguments: *Ts) -> None:
-    """Run a loop until it returns or is cancelled. After any exception, log it and start the loop again."""
-    while True:
-        try:
-            return await loop(*arguments)
-        except Exception as error:
-            _log.error("background.internal_error", loop=getattr(loop, "__qualname__", ""), **failure(error))
-        await asyncio.sleep(_RESTART_SECONDS)
 
 
 class Followed(Generic[E]):

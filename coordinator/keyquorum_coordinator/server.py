@@ -50,7 +50,6 @@ from keyquorum_coordinator.api.services import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
-from keyquorum_coordinator.background import keep_running
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
@@ -112,6 +111,7 @@ from keyquorum_protos.v1.tunnels_pb2_grpc import add_TunnelsServicer_to_server
 from keyquorum_runtime.rpc.dispatch import one_queue
 from keyquorum_runtime.rpc.guard import Guard, Peer
 from keyquorum_runtime.system.logs import logger, report
+from keyquorum_runtime.system.loops import keep_running
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.waiting import end_tasks

@@ -177,7 +177,7 @@ class Connection(CoordinatorConnection):
                     except UnavailableError as error:
                         if not (patient and may_pass(error) and await backoff.wait()):
                             raise
-        if self._renewing is None:
+        if self._renewing is None or self._renewing.done():
             self._renewing = asyncio.create_task(self._keep_logged_in(workload))
 
     async def _log_in(self, workload: Workload) -> None:
@@ -193,7 +193,6 @@ class Connection(CoordinatorConnection):
             except KeyquorumError as error:
                 _LOG.warning("the workload's token was not renewed: %s", error)
                 if not workload.is_usable(self._shared.roster, self.clock()):  # the next call tries again
-                    self._renewing = None
                     return
 
     async def stream(

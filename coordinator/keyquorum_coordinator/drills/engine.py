@@ -16,7 +16,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_coordinator.background import Followed, keep_running
+from keyquorum_coordinator.background import Followed
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import DrillSettings
 from keyquorum_coordinator.custodians.fanout import Fanout
@@ -70,6 +70,7 @@ from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import keep_running
 from keyquorum_runtime.tls.certificates import TlsSource
 
 __all__ = ["PLAYS", "Circumstances", "Drills", "Event"]

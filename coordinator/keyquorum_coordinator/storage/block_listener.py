@@ -128,7 +128,11 @@ class BlockListener:
                 connection.close()
                 continue
             self._open[connection] = thread = threading.Thread(target=self._serve, args=(connection,), daemon=True)
-            thread.start()
+            try:
+                thread.start()
+            except RuntimeError:  # the process may have no free thread
+                del self._open[connection]
+                connection.close()
 
     def _serve(self, connection: socket.socket) -> None:
         try:

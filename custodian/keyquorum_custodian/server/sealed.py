@@ -46,6 +46,7 @@ from keyquorum_protos.v1 import renewal_pb2_grpc as renewal
 from keyquorum_protos.v1 import restoration_pb2 as restoration_pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as restoration
 from keyquorum_runtime.system.logs import logger, report
+from keyquorum_runtime.system.loops import keep_running
 from keyquorum_runtime.waiting import end_tasks
 
 __all__ = ["SealedServer"]
@@ -112,7 +113,7 @@ class SealedServer:
         )
         self._listeners.append(admin)
         self.admin_address = admin.address
-        watch = watch_certificates(node, self.metrics)
+        watch = keep_running(watch_certificates, node, self.metrics)
         self._tasks = [asyncio.create_task(self._expire()), asyncio.create_task(watch)]
         for warning in node.warnings():
             logger().warning(warning, custodian=config.id)

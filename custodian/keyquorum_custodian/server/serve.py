@@ -73,6 +73,7 @@ from keyquorum_protos.v1.advice_pb2_grpc import add_PolicyAdviceServicer_to_serv
 from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralKeeperServicer_to_server
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import add_FirmwareDrillServicer_to_server
 from keyquorum_runtime.system.logs import logger, report
+from keyquorum_runtime.system.loops import keep_running
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
 from keyquorum_runtime.waiting import end_tasks
 
@@ -182,9 +183,9 @@ class CustodianServer:
 
             self._witness = WitnessListener(node.witness, report)
             self.witness_address = await self._witness.start(node.config.witness_listen)
-        watch = watch_certificates(node, self.metrics)
-        tasks = self._prepare_windows(), self._flush(), self._test_keystore(), self._copies.keep_tails(), watch
-        self._tasks = [asyncio.create_task(each) for each in tasks]
+        watch = keep_running(watch_certificates, node, self.metrics)
+        loops = self._prepare_windows, self._flush, self._test_keystore, self._copies.keep_tails
+        self._tasks = [asyncio.create_task(each) for each in (watch, *map(keep_running, loops))]
         for warning in node.warnings():
             self._log.warning(warning, custodian=node.config.id)
 

@@ -2,6 +2,7 @@
 
 - ``logs``: structured logs of the services
 - ``lifetime``: makes a service start quickly and end quietly
+- ``loops``: keeps background loops running
 - ``supervisor``: readiness for systemd, and reloads
 - ``process``: protects the memory of a process with secrets
 - ``children``: the environment of child processes

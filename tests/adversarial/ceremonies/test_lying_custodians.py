@@ -7,7 +7,6 @@ import pytest
 from sqlalchemy import delete, func, select
 
 from keyquorum.jobs.folders.regions import Regions
-from keyquorum_coordinator import background
 from keyquorum_coordinator.ceremonies import driver, manager, rebuild
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.make import Making
@@ -27,6 +26,7 @@ from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestResponse
 from keyquorum_protos.v1.restoration_pb2 import ChallengeResponse, VouchResponse
+from keyquorum_runtime.system import loops
 from keyquorum_runtime.waiting import end_tasks
 from tests.adversarial.ceremonies.test_misled_coordinator import describe_more, probe
 from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, printed, scene
@@ -206,7 +206,7 @@ async def test_a_returning_custodian_lacks_only_known_epochs(older, monkeypatch)
 
 
 async def test_a_loop_of_the_server_outlives_any_exception(older, monkeypatch):
-    monkeypatch.setattr(background, "_RESTART_SECONDS", 0)
+    monkeypatch.setattr(loops, "_RESTART_SECONDS", 0)
     withdrawals, failing = older.running.server.withdrawals, AsyncMock(side_effect=[OverflowError, KeyError, None])
     monkeypatch.setattr(withdrawals, "relay_once", failing)
     withdrawals._waking.set()

@@ -230,6 +230,26 @@ async def test_the_work_between_requests_goes_on_after_a_failure(
     assert min(calls.count("prepare"), calls.count("flush")) > 3
 
 
+async def test_certificates_are_watched_again_after_an_unexpected_error(tmp_path, monkeypatch):
+    errors, again = [OSError("too many open files")], asyncio.Event()
+
+    def renew(config, now):
+        if errors:
+            raise errors.pop()
+        again.set()
+
+    monkeypatch.setattr("keyquorum_custodian.server.certificate_watch.renew_admin", renew)
+    monkeypatch.setattr("keyquorum_runtime.system.loops._RESTART_SECONDS", 0)
+    committee = build_committee(tmp_path)
+    server = CustodianServer(committee.open(NAME))
+    await server.start()
+    try:
+        assert await asyncio.wait_for(again.wait(), 20)
+    finally:
+        await server.stop(0)
+        committee.close()
+
+
 def test_a_serving_custodian_is_hardened(process: CustodianProcess) -> None:
     assert re.search(r"Max core file size +0 +0", Path(f"/proc/{process.pid}/limits").read_text())
     # The server got the passphrase through a pipe, so it is in neither its arguments nor its environment.

@@ -58,6 +58,15 @@ def test_a_block_is_written_once_and_read_back(objects):
     assert objects.read(PATH, 5) == b"block"
 
 
+def test_it_serves_again_after_a_lack_of_threads(objects, monkeypatch):
+    objects.put(PATH, b"block")
+    url = objects.signed_url(PATH, write=False)
+    with monkeypatch.context() as patch:
+        patch.setattr("threading.Thread.start", Mock(side_effect=RuntimeError("can't start new thread")))
+        assert status("GET", url) != 200
+    assert status("GET", url) == 200
+
+
 def test_someone_on_the_network_cannot_change_a_block(objects):
     url = objects.signed_url(PATH, write=True)
     seen = {CHECK_HEADER: check_of(bytes.fromhex(urlsplit(url).fragment), [b"block"]), "Content-Length": "5"}

@@ -21,7 +21,6 @@ from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import Any
 
-from keyquorum_coordinator.background import keep_running
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of, naming_clock
 from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS, Gathering
@@ -34,6 +33,7 @@ from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import keep_running
 
 __all__ = ["Dispatcher"]
 

@@ -8,11 +8,11 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from keyquorum_coordinator.background import keep_running
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.storage.database import ClockRow, Database
 from keyquorum_core.errors import UnavailableError
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import keep_running
 
 __all__ = ["ARTIFACTS", "DATABASE", "StorageHealth"]
 
