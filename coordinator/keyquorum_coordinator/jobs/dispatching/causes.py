@@ -7,7 +7,7 @@ asks the custodians only reports its own error.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from copy import copy
 from enum import StrEnum
 from types import MappingProxyType
@@ -84,22 +84,29 @@ _REPORTED: Final = MappingProxyType(
 
 
 def cause_of(
-    error: KeyquorumError, refusals: Mapping[str, KeyquorumError], quorum: Quorum, *, valid: bool, reachable: bool
+    error: KeyquorumError,
+    refusals: Mapping[str, KeyquorumError],
+    quorum: Quorum,
+    *,
+    valid: bool,
+    reachable: bool,
+    asked: Collection[str] = (),
 ) -> tuple[Cause, KeyquorumError]:
     """The cause, and the error that shows it.
 
     ``error`` is the worker's report. ``refusals`` are the custodians' answers to its last request, if they were the
     reason why it got no key. ``valid`` says whether the job may run now by the coordinator's clock, ``reachable``
-    whether the coordinator reaches a quorum.
+    whether the coordinator reaches a quorum. ``asked`` has the roster's custodians, by default those of ``quorum``.
     """
     if EVIDENCE_SECONDS in error.details:  # the custodians only see old nonces; the worker knows why
         return Cause.WORKER, error
     causes: dict[Cause, dict[str, KeyquorumError]] = {}
     stated = {name: _of_refusal(refusal, valid) for name, refusal in refusals.items()}
-    is_unanimous = all(stated.get(name) is Cause.JOB for name in quorum.ids)
+    if all(stated.get(name) is Cause.JOB for name in asked or quorum.ids):
+        return Cause.JOB, _naming_all(refusals, refusals)
     for name, refusal in refusals.items():
         # A liar could end the job together with an honest custodian that has not caught up yet.
-        waits = stated[name] is Cause.JOB and not is_unanimous and _may_lag(refusal)
+        waits = stated[name] is Cause.JOB and _may_lag(refusal)
         causes.setdefault(Cause.CLUSTER if waits else stated[name], {})[name] = refusal
     for cause in Cause:
         against = causes.get(cause, {})

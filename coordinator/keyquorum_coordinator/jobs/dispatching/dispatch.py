@@ -283,20 +283,23 @@ class Dispatcher:
 
     # -- jobs that come back ------------------------------------------------------------------------------------------
 
-    async def turned_down(self, job: StoredJob, error: KeyquorumError, reachable: Collection[str]) -> StoredJob:
+    async def turned_down(
+        self, job: StoredJob, error: KeyquorumError, reachable: Collection[str], rule: Quorum
+    ) -> StoredJob:
         """Handle a worker's report that it could not run its job. The job fails if it was the reason. Otherwise it
         becomes ready again, for other workers.
 
-        ``reachable`` has the custodians that the coordinator reaches."""
+        ``reachable`` has the custodians that the coordinator reaches. ``rule`` is that of the job's epoch."""
         now = self._clock()
         manifest = facts_of(job).manifest
         record = self.workers.hear(job.worker)
         cause, shown = cause_of(
             naming_clock(error, int(now)),
-            record.refusals(job.job_id, self._quorum),
-            self._quorum,
+            record.refusals(job.job_id, rule),
+            rule,
             valid=manifest.not_before <= now < manifest.not_after,
-            reachable=self._quorum.is_qualified(reachable),
+            reachable=self._quorum.is_qualified(reachable) and rule.is_qualified(reachable),
+            asked=self._quorum.ids,
         )
         self.workers.end(job.worker, job.job_id)
         if cause is Cause.JOB:
