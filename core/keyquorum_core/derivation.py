@@ -470,6 +470,9 @@ class Combiner:
                 # The honest custodians that answered are a quorum, so one of these sets contains all of them.
                 liars = answered
             liars &= ~functools.reduce(operator.or_, (each for each, _ in keys))
+        against: dict[bytes, int] = {}
+        for each, other in keys:  # liars can make several sets give the same key
+            against[other.key_check] = against.get(other.key_check, answered) & ~each
         return Combination(
             key,
             self._names(used),
@@ -478,7 +481,7 @@ class Combiner:
             self._names(self._disputes.open(liars)),
             () if confirmed else tuple({other.root: other for _, other in keys if other.root != key.root}.values()),
             () if confirmed else self._unconfirmed(used).ask,
-            {other.key_check: self._names(answered & ~each) for each, other in keys},
+            {check: self._names(each) for check, each in against.items()},
         )
 
     def _meets(self, key: DerivedKey) -> bool:

@@ -39,9 +39,11 @@ def candidates_of(opened: Combination) -> tuple[Candidate, ...]:
     if not opened.others:
         return ()
     chosen = opened.key
+    # Without an honest quorum, lies that cancel each other can set an honest custodian against the right key.
+    against = {} if opened.missing else opened.against
     return tuple(
         Candidate(
-            each.key_check.hex(), _mask(chosen.root, each, chosen.key_check).hex(), opened.against[each.key_check]
+            each.key_check.hex(), _mask(chosen.root, each, chosen.key_check).hex(), against.get(each.key_check, ())
         )
         for each in (chosen, *opened.others)
     )
@@ -57,8 +59,8 @@ def job_key(found: Combination, candidates: Sequence[Candidate]) -> Combination:
     root = _mask(bytes.fromhex(given.wrapped), found.key, wanted)
     if not hmac.compare_digest(key_check(root, found.key.context), wanted):
         raise RefusedError(Reason.UNSEAL, "the opening does not contain the job's key", next_step="Submit it again.")
-    # These custodians support a key now that they contradicted before. An honest one always gives the same answer.
-    changed = set(found.used) & set(given.against)
+    # A wrong key proves nothing: a liar can move its lie to another seed, and so give that key with other custodians.
+    changed = set(found.used) & set(given.against) if found.confirmed else set()
     blamed = tuple(sorted({*found.blamed, *changed}))
     return replace(found, key=DerivedKey(found.key.context, root, wanted), blamed=blamed, others=())
 

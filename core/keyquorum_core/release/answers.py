@@ -329,11 +329,11 @@ class Answers:
 
     @property
     def suspects_unheard(self) -> bool:
-        """Whether a custodian that contradicted another one before has not answered yet. Its answer may convict it."""
-        suspects = {name for each in self._candidates for name in each.against}
-        if self._attempt is not None and self._attempt.result(require_confirmed=True) is None:
-            suspects.update(self._quorum.ids)  # otherwise one liar could give the ranks different keys
-        return bool(suspects.difference(self.answered, self.refused, self.rejected))
+        """Whether a custodian has not answered yet whose answer may convict a liar."""
+        # Without all answers, one liar could give the ranks different keys.
+        is_unconfirmed = self._attempt is not None and self._attempt.result(require_confirmed=True) is None
+        unheard = set(self._quorum.ids).difference(self.answered, self.refused, self.rejected)
+        return bool(unheard and (self._candidates or is_unconfirmed))
 
     @property
     def blamed(self) -> tuple[str, ...]:

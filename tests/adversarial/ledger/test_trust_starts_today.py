@@ -2,6 +2,7 @@
 
 import base64
 import io
+import json
 import time
 from dataclasses import replace
 
@@ -175,6 +176,16 @@ def test_replaced_keys_forge_no_sealing_key(site, command, capsys):
     assert "not from the custodians of the profile's roster" in capsys.readouterr().err
     assert run(f"{command} --identity alice.key.json --fingerprint {site.present.digest}".split()) == 1
     assert "from another roster" in capsys.readouterr().err
+    assert not (site.folder / "made").exists()
+
+
+@pytest.mark.parametrize("roster", ["the present one", "an invented successor"])
+def test_replaced_keys_do_not_count_under_a_newer_roster(site, roster):
+    key = site.endorsed(following(site.present, custodians=site.old.custodians), site.stolen)
+    if roster == "the present one":
+        envelope = base64.b64encode(sign_roster(site.present, [OLGA])).decode()
+        (site.folder / "demo.kqpub").write_bytes(jcs.dumps(json.loads(key.encoded) | {"roster": envelope}))
+    assert run(f"{SEAL} --profile profile.toml".split()) == 1
     assert not (site.folder / "made").exists()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import io
+from itertools import permutations
 
 import pytest
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -16,6 +17,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.artifact import binding, decrypt_stream, encrypt_stream
 from keyquorum_core.job.candidates import Candidate, candidates_of, job_key
 from keyquorum_core.job.statements import Opening
+from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.protocol import encode_share, share_info, sign_answer, window_of
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.worker import Worker
@@ -43,8 +45,11 @@ def told(custodian, job, lie: int) -> dict[int, bytes]:
 class OneLiar(FakeCluster):
     lie_to_worker = 0
 
+    def told_to_worker(self, custodian, job):
+        return told(custodian, job, self.lie_to_worker)
+
     def share(self, custodian, job, leaf, recipient):
-        share = encode_share(told(custodian, job, self.lie_to_worker), custodian.lease)
+        share = encode_share(self.told_to_worker(custodian, job), custodian.lease)
         sealed = seal(recipient, share, share_info(leaf.hash(), custodian.name, recipient))
         window = window_of(self.now())
         return sign_answer(custodian.answer_key, job.subject, leaf.hash(), custodian.name, KEY, EPOCH, window, sealed)
@@ -70,17 +75,7 @@ class OneLiar(FakeCluster):
         job.opening = opening.sign(self.owner)
 
 
-@pytest.mark.parametrize(
-    ("chooses_right", "lie_to_worker", "named"),
-    [(False, 0, [LIAR]), (True, 0, [LIAR]), (False, 1, []), (False, 2, [])],
-    ids=["truth to the worker", "the owner chose the right key", "the same lie to both", "another lie to the worker"],
-)
-async def test_the_job_runs_and_a_custodian_that_tells_two_stories_is_named(
-    tmp_path, monkeypatch, chooses_right, lie_to_worker, named
-):
-    monkeypatch.setattr("keyquorum_gpu_worker.coordinator.key_release._SUSPECT_SECONDS", 60.0)
-    cluster = OneLiar()
-    cluster.lie_to_worker = lie_to_worker
+async def named_in_a_job(cluster, tmp_path, *, chooses_right):
     await cluster.start()
     job = cluster.submit({"main.py": b"print('ran')"})
     cluster.commit(job, cluster.opened_by_owner(job, chooses_right=chooses_right))
@@ -92,7 +87,74 @@ async def test_the_job_runs_and_a_custodian_that_tells_two_stories_is_named(
         await worker.close()
         await cluster.stop()
     assert (end.outcome, job.log()) == ("completed", "ran\n")
-    assert [each.values["custodian"] for each in job.records()[1] if each.event == "wrong-answer"] == named
+    return [each.values["custodian"] for each in job.records()[1] if each.event == "wrong-answer"]
+
+
+@pytest.mark.parametrize(
+    ("chooses_right", "lie_to_worker", "named"),
+    [(False, 0, [LIAR]), (True, 0, [LIAR]), (False, 1, []), (False, 2, [])],
+    ids=["truth to the worker", "the owner chose the right key", "the same lie to both", "another lie to the worker"],
+)
+async def test_the_job_runs_and_a_custodian_that_tells_two_stories_is_named(
+    tmp_path, monkeypatch, chooses_right, lie_to_worker, named
+):
+    monkeypatch.setattr("keyquorum_gpu_worker.coordinator.key_release._SUSPECT_SECONDS", 60.0)
+    cluster = OneLiar()
+    cluster.lie_to_worker = lie_to_worker
+    assert await named_in_a_job(cluster, tmp_path, chooses_right=chooses_right) == named
+
+
+class MovedLie(OneLiar):
+    """The liar tells the worker the same difference in its other contribution, so the XOR stays the same."""
+
+    def told_to_worker(self, custodian, job):
+        values = told(custodian, job, 0)
+        if custodian.name == LIAR:
+            first, second = sorted(values)
+            lie = told(custodian, job, 1)[first]
+            values[second] = bytes(a ^ b ^ c for a, b, c in zip(values[first], values[second], lie, strict=True))
+        return values
+
+
+async def test_a_moved_lie_does_not_put_the_blame_on_an_honest_custodian(tmp_path):
+    # The coordinator can choose who answers first.
+    for order, members in enumerate(permutations(fake_worker_service.MEMBERS)):
+        cluster = MovedLie()
+        cluster.custodians = {name: cluster.custodians[name] for name, _ in members}
+        (folder := tmp_path / str(order)).mkdir()
+        assert set(await named_in_a_job(cluster, folder, chooses_right=True)) <= {LIAR}
+
+
+def combined(quorum, lies, absent="", candidates=()):
+    """Each liar flips one bit in the seed that all liars share with each of these honest custodians."""
+    checks = [bytes.fromhex(each.key_check) for each in candidates]
+    combiner = Combiner(quorum, bytes(32), *checks[:1], other_checks=checks[1:])
+    for name in set(quorum.ids) - set(absent):
+        false = [{*lies, each} for each in lies.get(name, "")]
+        seeds = quorum.indices_of(name)
+        combiner.add(name, {each: bytes([set(quorum.holders(each)) in false]) + bytes(31) for each in seeds})
+    return combiner.conclude()
+
+
+@pytest.mark.parametrize(
+    ("to_owner", "away", "to_worker", "late"),
+    [
+        ({"c": "a"}, "", {"c": "b"}, "b"),
+        ({"d": "a", "e": "b"}, "", {"d": "a", "e": "b"}, "ae"),
+        ({"d": "a", "e": "b"}, "", {"d": "a", "e": "b"}, "bd"),
+        ({"e": "ab", "f": "ab", "g": "d"}, "", {}, ""),
+        ({"e": "ad", "f": "ad", "g": "d"}, "d", {}, ""),
+    ],
+    ids=["moved", "equal", "equal, other quorum", "cancelling", "cancelling, one is away"],
+)
+def test_lies_that_give_the_same_key_blame_no_honest_custodian(to_owner, away, to_worker, late):
+    names = "abcdefg"[: 2 * len(to_owner) + 1]
+    quorum = Quorum({"at_least": len(to_owner) + 1}, [Custodian(name, "CH") for name in names])
+    opened = combined(quorum, to_owner, away)
+    candidates = candidates_of(opened)
+    found = job_key(combined(quorum, to_worker, late, candidates), candidates)
+    assert found.key == opened.key
+    assert set(found.blamed) <= to_owner.keys()
 
 
 def test_the_wrapping_of_a_jobs_key_is_pinned():
