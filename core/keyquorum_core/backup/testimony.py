@@ -59,6 +59,7 @@ NONCE_LIFETIME: Final = 120
 TESTIMONY_SKEW: Final = 60
 MAX_TESTIMONY: Final = 32 << 20
 _MAX_DOCUMENTS: Final = 64
+_DOCUMENT_KIND: Final = text("[a-z0-9-]{1,32}")
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 
 
@@ -94,6 +95,9 @@ def _read_epochs(members: Fields, name: str) -> dict[tuple[str, int], KnownEpoch
 def _read_documents(members: Fields, name: str) -> dict[str, tuple[int, str]]:
     given, documents = members.object(name), {}
     for kind in given.names()[: _MAX_DOCUMENTS + 1]:
+        # An objection quotes the kind. A liar could write its own advice into the question to the admin.
+        if not _DOCUMENT_KIND.fits(kind):
+            raise MalformedError(Reason.MALFORMED, "a testimony names an invalid kind of document")
         document = given.object(kind)
         documents[kind] = document.integer("version"), document.text("digest")
         document.done()

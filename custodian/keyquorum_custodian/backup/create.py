@@ -77,7 +77,8 @@ class Snapshot:
     """The contents of a keystore and its folder at one moment. Used from the keystore's thread.
 
     ``only`` limits the snapshot to this epoch and the rosters that are needed to verify it. Raises ``NOT_FOUND`` for a
-    custodian that never had a roster, because it has nothing to back up.
+    custodian that never had a roster, because it has nothing to back up. Raises ``STATE`` if its last roster does not
+    name its keys.
     """
 
     def __init__(
@@ -94,6 +95,13 @@ class Snapshot:
         self._config = config
         self.now = now
         self.roster = Roster.parse(newest[2])
+        # No reader would accept the signature on such a backup.
+        if keystore.identity().public != self.roster.custodian(config.id).identity:
+            raise StateError(
+                Reason.STATE,
+                "this custodian's keys are not in its last roster, so this backup could not be restored",
+                next_step="Keep the earlier backup. Start the custodian with its new roster, and back it up then.",
+            )
         whole = only is None
         self._small = tuple(_small_records(keystore, config, self.roster) if whole else _rosters(keystore))
         self._epochs = [each for each in _epoch_rows(keystore) if whole or only == (each[0].key_id, each[0].epoch)]

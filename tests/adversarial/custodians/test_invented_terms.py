@@ -37,6 +37,8 @@ async def with_a_new_rule(scene, monkeypatch, **claims):  # noqa: F811
     async with connect(scene) as client:
         status = dataclasses.replace(await client.status(), roster_pinned=True)  # the scene signs its roster twice
     inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
+    inbox.profile.exists.return_value = False
+    inbox.view().register.history.return_value = [roster]
     monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: status)
     monkeypatch.setattr(Completion, "_advance", lambda _, step, *__: str(step))
     return status, Completion(inbox, []).keys()

@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +16,8 @@ from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, new_ceremony_i
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.joining.documents import MEMBERS, read_members
+from keyquorum_core.joining.register import Register
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from tests.adversarial.ledger import test_hidden_changes as hidden
 from tests.adversarial.ledger.test_hidden_changes import OPERATORS, agree, key_of, stated_by
@@ -187,3 +190,13 @@ def test_a_replaced_custodian_also_gets_a_key_from_before_the_operators_first_ro
     assert planner.steps(days_later=340) == []
     replaced = planner.custodians("ch-1", "de-1", is_1="new-is-1")
     assert planner.steps(custodians=replaced) == [("replace", "is-1"), ("rotate", "")]
+
+
+def test_an_operator_whose_chain_begins_after_a_replacement_still_rotates(planner):
+    scene, first = planner.scene, planner.scene.board.register.chain[-1]
+    second = planner.documents(custodians=planner.custodians("ch-1", "de-1", is_1="new-is-1"))[0]
+    signed = sign_roster(second.roster, [key_of(scene, name) for name in OPERATORS])
+    view = Mock(register=Register("demo", None, [signed], [first.envelope], 0))
+    holds = {**planner.held.holds, "is-1": frozenset()}
+    steps = [each.kind for each in key_steps(second.roster, view, planner.held.keys, holds)]
+    assert steps == ["replace", "rotate"]

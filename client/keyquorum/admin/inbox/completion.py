@@ -21,7 +21,7 @@ from keyquorum.admin.status.health import KeyHealth
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.held_epochs import held_epochs
 from keyquorum.cluster.keys import all_as_stated, get_key
-from keyquorum.cluster.profile import Profile
+from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.progress import APPROVAL, Progress
 from keyquorum.cluster.report import Needs
 from keyquorum.data.uses import some_of
@@ -63,15 +63,24 @@ class KeyStep:
 def planned_steps(inbox: Inbox, view: OperatorView, roster: Roster) -> list[KeyStep]:
     """:func:`key_steps` for the keys that the cluster has now."""
     held = inbox._holdings()
-    return key_steps(roster, view, held.keys, held.holds)
+    return key_steps(roster, view, held.keys, held.holds, _earlier(inbox))
+
+
+def _earlier(inbox: Inbox) -> list[Roster]:
+    return list(load_profile(inbox.profile, expired=True).earlier.values()) if inbox.profile.exists() else []
 
 
 def key_steps(
-    roster: Roster, view: OperatorView, keys: Sequence[KeyHealth], holds: Mapping[str, frozenset[tuple[str, int]]]
+    roster: Roster,
+    view: OperatorView,
+    keys: Sequence[KeyHealth],
+    holds: Mapping[str, frozenset[tuple[str, int]]],
+    earlier: Sequence[Roster] = (),
 ) -> list[KeyStep]:
-    """What the keys need under ``roster``, in order. ``holds`` has the epochs of the custodians that serve now."""
-    known = {each.digest: each.roster for each in view.register.chain}
-    earliest = view.register.chain[0].roster  # an epoch can be older than this operator's chain
+    """What the keys need under ``roster``, in order. ``holds`` has the epochs of the custodians that serve now.
+    ``earlier`` are the rosters in the profile, which the board may lack."""
+    known = {each.digest: each for each in view.register.history(earlier)}
+    earliest = next(iter(known.values()))  # an epoch can be older than all of them
     present, quorum, steps = _identities(roster), roster.quorum_of(), []
     # A custodian's statement says nothing about its successor.
     in_force = _identities(view.register.chain[-1].roster)
@@ -129,7 +138,7 @@ class Completion:
         view, status = self._inbox.view(), as_operator(self._inbox.profile, status_now)
         roster = view.register.chain[-1].roster
         first: dict[str, KeyStep] = {}
-        for step in key_steps(roster, view, status.keys, holds_of(status)):
+        for step in key_steps(roster, view, status.keys, holds_of(status), _earlier(self._inbox)):
             first.setdefault(step.key_id, step)
         # The coordinator could withhold statements, so that the status lacks keys, and nothing seems left to do.
         if late := _late(status, roster):
