@@ -605,7 +605,9 @@ async def awaited_keys(scene, status):
     """What ``cluster apply --wait`` awaits after this status."""
     roster, inbox = scene.committee.roster, Mock(profile=scene.committee.folder / "profile.toml")
     inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
-    inbox.view().register.history.return_value = [roster]
+    inbox.view().register.history.return_value = [
+        Mock(digest=key.record.roster_digest, custodians=roster.custodians) for key in status.keys if key.record
+    ] + [roster]
     with patch("keyquorum.admin.inbox.completion.status_now", AsyncMock(return_value=status)):
         return await asyncio.to_thread(Completion(inbox, []).keys)
 

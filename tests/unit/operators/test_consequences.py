@@ -187,7 +187,7 @@ def test_a_plan_starts_from_the_members_in_the_ledger_and_not_from_an_old_board(
 def test_a_replaced_custodian_also_gets_a_key_from_before_the_operators_first_roster(planner):
     (key,) = planner.held.keys
     planner.held = replace(planner.held, keys=(replace(key, record=replace(key.record, roster_digest="0" * 64)),))
-    assert planner.steps(days_later=340) == []
+    assert planner.steps(days_later=340) == [("rotate", "")]  # the unknown roster can have had other keys
     replaced = planner.custodians("ch-1", "de-1", is_1="new-is-1")
     assert planner.steps(custodians=replaced) == [("replace", "is-1"), ("rotate", "")]
 

@@ -6,7 +6,7 @@ import asyncio
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -48,6 +48,7 @@ class KeyStep:
     kind: str
     epoch: int
     custodian: str = ""
+    is_precaution: bool = field(default=False, compare=False)
 
     def __str__(self) -> str:
         if self.kind == "replace":
@@ -57,6 +58,8 @@ class KeyStep:
             )
         if self.kind == "renew":
             return f"renew key {self.key_id} for the roster's custodians. The admin of each runs `{_APPROVE}`"
+        if self.is_precaution:
+            return f"rotate key {self.key_id}: you lack the roster of its epoch, so a replaced custodian may have seeds"
         return f"rotate key {self.key_id}, so that a replaced custodian's old disk is worthless for new data"
 
 
@@ -95,6 +98,9 @@ def key_steps(
         steps += [KeyStep(key.key_id, "replace", key.epoch, name) for name in lacking if held]
         if key.active and (rule != quorum or others):
             steps.append(KeyStep(key.key_id, "rotate" if rule == quorum and held else "renew", key.epoch))
+        # The coordinator could withhold the roster that shows a replacement.
+        elif key.active and roster.cluster_id and key.record.roster_digest not in known:
+            steps.append(KeyStep(key.key_id, "rotate", key.epoch, is_precaution=True))
     return steps
 
 
