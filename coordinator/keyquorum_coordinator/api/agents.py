@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
@@ -17,7 +18,7 @@ from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, check, within
-from keyquorum_core.errors import KeyquorumError, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import MAX_BUNDLE
 from keyquorum_core.leaves.types import JobSubmitted
@@ -60,6 +61,7 @@ class AgentsService(rpc.ServicesServicer):
             manifest = peek_manifest(new.manifest)
             name = manifest.service.name
             await job_requests.withdrawals.check_asker(new.owner_fingerprint, new.leaf)
+            await self._require_owner(peer.name, manifest.signer)
             await job_requests.require_releasable(new.manifest)
         except RefusedError as error:
             await job_requests.denials.of_submission(request.manifest, peer.name, error)
@@ -78,7 +80,10 @@ class AgentsService(rpc.ServicesServicer):
 
     async def Revoke(self, request: pb.RevokeServiceRequest, context: _Context) -> RevokeGrantResponse:
         owner = await self._owner_of(request.service_id, context)
-        GrantRevocation.open(request.signed.revocation, owner)
+        signed = GrantRevocation.open(request.signed.revocation, owner)
+        # With the owner's TLS key, one old revocation could delete every service.
+        if not base64.b32decode(f"{request.service_id}aaaaaa", casefold=True).hex().startswith(signed.grant_id):
+            raise RefusedError(Reason.DIGEST, "the owner has signed another revocation", actual=signed.grant_id)
         await self._job_requests.withdrawals.check_signer(owner)
         await self._database.write(partial(services.revoke, peer_of(context).name, request.service_id))
         return await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request.signed)
@@ -145,6 +150,13 @@ class AgentsService(rpc.ServicesServicer):
         agent = _agent(request.instance, context)
         await self._database.write(partial(places.leave, request.service_id, agent, why=request.why, now=self._now()))
         return pb.LeaveServiceResponse()
+
+    async def _require_owner(self, name: str, signer: PublicIdentity) -> None:
+        if not self._job_requests.fanout.roster.cluster_id:  # custodians state nothing
+            return
+        # Agents get the newest service of a name. A thief of the TLS key could store one that never runs.
+        if not await self._job_requests.withdrawals.heirs.has_name(name, signer.fingerprint):
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"the service's signer is not {name}", actual=signer.fingerprint)
 
     async def _owner_of(self, service_id: str, context: _Context) -> PublicIdentity:
         return await self._database.read(partial(services.owner_of, peer_of(context).name, service_id))

@@ -68,7 +68,7 @@ class ChangesService(rpc.ChangesServicer):
         self._delegated = delegated
         self._outlook = outlook
         self._withdrawals = withdrawals
-        self._check_signer = withdrawals.check_signer
+        self._check_signer = withdrawals.check_known_signer
         self._noticed = noticed
         self._changes = changes
         self._fanout = fanout
@@ -115,7 +115,7 @@ class ChangesService(rpc.ChangesServicer):
             peer.delegation.require_name(value.name)
             await self._require_covered(peer.delegation, value)
         await self._check_signer(value.identity, value.signer)
-        if isinstance(value, Withdrawal):  # it needs no predecessor, so it is valid
+        if isinstance(value, Withdrawal) and await self._is_valid(value):
             await self._database.write(partial(ended.withdraw, value, change.digest))
         answer = await self._enter(request, question)
         if isinstance(value, Delegations):
@@ -131,6 +131,16 @@ class ChangesService(rpc.ChangesServicer):
                 before = None if row is None else DataSetValue.of(row.content)
                 await self._database.write(partial(ended.replace_grants, before, value, int(self._clock())))
         return answer
+
+    async def _is_valid(self, value: Withdrawal) -> bool:
+        """A withdrawal needs no predecessor, so only its signer matters. False if that is in doubt."""
+        try:
+            await self._withdrawals.check_signer(value.identity, value.signer)
+        except KeyquorumError as error:
+            if error.reason is not Reason.NO_QUORUM:
+                raise
+            return False
+        return True
 
     async def _require_covered(self, delegation: Delegation, value: DataSetValue) -> None:
         """The ledger knows neither key nor classification of the data set that has this name."""

@@ -51,6 +51,17 @@ def replace_grants(before: DataSetValue | None, value: DataSetValue, now: int, s
     for row in session.scalars(query.where(GrantRow.data_sha256.in_(digests), GrantRow.not_after > now)):
         if row.grant_id in value.ids:
             continue
+        # A thief of the TLS key, or a member with other names, could put this digest into a list of its own.
+        if not _is_list_of(value, session.get(DataSetRow, row.data_sha256)):
+            continue
         grant = Grant.peek(row.envelope)
         outdated = not grant.listed and any(each.to == grant.to and grant.issued_at <= each.issued_at for each in new)
         row.revoked = row.grant_id in earlier or outdated or row.data_sha256 != value.digest
+
+
+def _is_list_of(value: DataSetValue, data: DataSetRow | None) -> bool:
+    """Whether custodians look for the data set's grants in this list. True for a removed data set."""
+    if data is None:
+        return True
+    about = DataSetHeader.open(data.header).description
+    return (about.owner_identity, about.name) == (value.identity, value.name)

@@ -237,6 +237,15 @@ class Withdrawals:
     async def check_signer(self, owner: PublicIdentity, signer: PublicIdentity | None = None) -> None:
         """Check that ``signer``, by default the owner, may change what this identity has. Raises ``REVOKED``,
         ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
+        fingerprint = (signer or owner).fingerprint
+        # Someone who has left could delete its heir's data while no quorum answers.
+        if await self.heirs.may_be_retired(fingerprint):
+            await self.heirs.steps(fingerprint, sure=True)
+        await self.check_known_signer(owner, signer)
+
+    async def check_known_signer(self, owner: PublicIdentity, signer: PublicIdentity | None = None) -> None:
+        """As :meth:`check_signer`, but it can miss a transfer while no quorum answers. Use it only for changes that
+        the ledger judges: a restriction must enter then too."""
         signer = signer or owner
         await self.check_standing(signer.fingerprint)
         steps = await self.heirs.steps(owner.fingerprint, sure=signer != owner)

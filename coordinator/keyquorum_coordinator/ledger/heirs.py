@@ -65,6 +65,10 @@ class Heirs:
         # After the first step, the owner's calls go to the custodians anyway.
         return await follow_stated(walk_steps(fingerprint), lambda mark: self._means(mark, sure and mark == first))
 
+    async def may_be_retired(self, fingerprint: str) -> bool:
+        """Whether someone claims that the waiting period of this identity's transfer is over."""
+        return bool(self._fanout.roster.cluster_id) and retired(fingerprint) in await self._may_have_changed()
+
     async def has_name(self, name: str, fingerprint: str) -> bool:
         """Whether a quorum knows this identity under this name now. Raises ``NO_QUORUM``."""
         return fingerprint == await self.fingerprint_of(name)

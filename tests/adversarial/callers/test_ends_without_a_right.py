@@ -1,0 +1,98 @@
+"""An honest coordinator deletes or ends nothing for a retired key, or for a caller that has only the TLS key."""
+
+import time
+
+import pytest
+
+from keyquorum.data.storage_methods import Store
+from keyquorum.jobs.services.methods import _pack, _read
+from keyquorum_coordinator.ledger import heirs
+from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_core.changes.owners import DataSetValue, Withdrawal
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.errors import Reason
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_protos.v1 import services_pb2 as pb
+from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
+from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
+from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
+from keyquorum_runtime.rpc.changes import question_message
+from tests.adversarial.coordinator.test_service_updates import TERMS, folder
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
+from tests.adversarial.reports.test_earlier_quorums import push
+from tests.adversarial.reports.test_forged_by_earlier_quorums import with_bob
+from tests.integration.worker.test_inherited_services import Owners
+from tests.support.agents import describe
+
+__all__ = ["folder", "older", "scene", "with_bob"]
+
+
+async def enter(scene, client, keys, value, replaces=""):
+    content = value.signed(keys.identity, scene.committee.roster, int(time.time()), replaces)
+    digest, connection = name_of(content).digest, client._session.connection("owner")
+    question = question_message(Question("a" * 32, changes=(digest,)))
+    request = EnterChangeRequest(content=content, question=question, restricts=True)
+    await connection.unary(ChangesStub(connection.channel).Enter, request)
+    return digest
+
+
+async def leave_and_lose_the_quorum(scene, monkeypatch):
+    owners = Owners(scene)
+    monkeypatch.setattr(heirs, "_FRESH_SECONDS", 0)
+    await owners.transfer(owners.alice, owners.new("carol"))
+    for name in scene.committee.ids[:2]:  # one restarts, and a liar is silent
+        await scene.down(name)
+
+
+async def bundle_of(scene, service):
+    database = scene.running.server.job_requests.jobs.database
+    return await database.read(lambda session: session.get_one(ServiceRow, service.id).bundle)
+
+
+async def test_a_retired_key_deletes_no_data_while_no_quorum_answers(scene, tmp_path, monkeypatch):
+    async with connect(scene) as client:
+        await push(scene, client, tmp_path)
+        store = Store(client._session)
+        entry = await store.get("d")
+        await leave_and_lose_the_quorum(scene, monkeypatch)
+        await fails(Reason.NO_QUORUM, store.remove(entry.header, time.time()))
+
+
+async def test_its_withdrawal_is_then_left_to_the_ledger(scene, folder, monkeypatch):
+    alice = scene.committee.owner
+    async with connect(scene) as client:
+        service = await client.service_create(folder, **TERMS)
+        await leave_and_lose_the_quorum(scene, monkeypatch)
+        await enter(scene, client, alice, Withdrawal(owner="alice", identity=alice.identity.public, service="model"))
+    assert await bundle_of(scene, service)
+
+
+async def test_the_revocation_of_another_id_ends_no_service(scene, folder):
+    async with connect(scene) as client:
+        service = await client.service_create(folder, **TERMS)
+        request, connection = pb.RevokeServiceRequest(service_id=service.id), client._session.connection("owner")
+        request.signed.revocation = GrantRevocation("demo", "alice", "a" * 32).sign(scene.committee.owner.identity)
+        await fails(Reason.DIGEST, connection.unary(ServicesStub(connection.channel).Revoke, request))
+    assert await bundle_of(scene, service)
+
+
+@pytest.mark.parametrize("other", ["identity", "name"])
+async def test_another_list_ends_no_grant(scene, tmp_path, other):
+    keys, name = (Owners(scene).new("alice"), "d") if other == "identity" else (scene.committee.owner, "e")
+    async with connect(scene) as client:
+        await push(scene, client, tmp_path)
+        made, last = await client.grant_create("d", to="bob", until="1d"), ""
+        for digest in (made.grant.data_sha256, "a" * 64):
+            value = DataSetValue(owner="alice", identity=keys.identity.public, name=name, digest=digest)
+            last = await enter(scene, client, keys, value, last)
+        assert [each.state for each in await client.grants()] == ["active"]
+
+
+async def test_a_strangers_service_takes_no_name_from_the_owners(scene, tmp_path):
+    stranger, now, model = Owners(scene).new("alice"), int(time.time()), describe(tmp_path / "model", "model")
+    async with connect(scene) as client:
+        packed = _pack(await _read(model, None), await client.key_export("key-1"), stranger, now, now + 999)
+        request = pb.CreateServiceRequest(manifest=packed[0], bundle=packed[1])
+        connection = client._session.connection("owner")
+        await fails(Reason.UNKNOWN_OWNER, connection.unary(ServicesStub(connection.channel).Create, request))
