@@ -250,6 +250,8 @@ class Combination:
     """If the key is not confirmed: the custodians whose answers could confirm it."""
     against: Mapping[bytes, tuple[str, ...]] = field(default_factory=dict, compare=False)
     """For ``key`` and ``others``, by key check: the custodians that answered, and whose answers are not part of it."""
+    agreeing: tuple[tuple[str, ...], ...] = field(default=(), compare=False)
+    """The sets of custodians that gave ``key`` and ``others``. Several sets can give the same key."""
 
     @property
     def doubt(self) -> str:
@@ -293,8 +295,8 @@ class Combiner:
     The contributions to a new key can only be compared with each other. The key then comes from the largest qualified
     set of custodians that agree. If the same key was derived before, pass its key check as ``key_check``, and the key
     checks of its :attr:`Combination.others` as ``other_checks``. The result then matches one of them. Set
-    ``check_confirmed`` if the earlier key was confirmed. Only then does a match confirm the new key and prove other
-    answers wrong, because an unconfirmed key may itself come from lies.
+    ``check_confirmed`` if the earlier key was confirmed. Only then does a match with ``key_check`` confirm the new
+    key and prove other answers wrong, because an unconfirmed key may itself come from lies.
     """
 
     def __init__(
@@ -464,7 +466,7 @@ class Combiner:
             return None
         used, key = keys[0]
         confirmed = not self._disputes.open(liars) and confirms(self._quorum, used)
-        if self._key_checks and self._check_confirmed:
+        if self._check_confirmed and key.key_check in self._key_checks[:1]:
             confirmed = True
             if complete and confirms(self._quorum, answered):
                 # The honest custodians that answered are a quorum, so one of these sets contains all of them.
@@ -482,6 +484,7 @@ class Combiner:
             () if confirmed else tuple({other.root: other for _, other in keys if other.root != key.root}.values()),
             () if confirmed else self._unconfirmed(used).ask,
             {check: self._names(each) for check, each in against.items()},
+            tuple(self._names(each) for each, _ in keys),
         )
 
     def _meets(self, key: DerivedKey) -> bool:

@@ -343,7 +343,7 @@ class JobMethods:
         )
 
     def _warn(self, job_id: str, opened: Combination) -> None:
-        if opened.others and self._session.profile.roster.cluster_id:
+        if opened.others and not opened.missing and self._session.profile.roster.cluster_id:
             _LOG.warning("warning: job %s: %s. The job runs whichever of them lied", job_id, opened.doubt)
         elif not opened.confirmed:
             _LOG.warning(

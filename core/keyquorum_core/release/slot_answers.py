@@ -45,7 +45,7 @@ class SlotAnswers(Answers):
         self._request = request
         self._wanted = frozenset(wanted)
         self._columns: dict[str, dict[int, bytes]] = {}
-        self._keys: dict[bytes, list[SlotKey]] = {}
+        self._keys: dict[tuple[str, ...], list[SlotKey]] = {}
         self.needed_approvals = False
         """Whether the coordinator has reported that people must approve the request."""
 
@@ -85,22 +85,23 @@ class SlotAnswers(Answers):
         # Custodians could lie once. The ciphertexts would never open again.
         if not self.is_certain(found):
             return None
-        return self._derive(found, found.key.key_check)
+        return self._derive(found.used)
 
     def wanted_keys(self, found: Combination) -> dict[bytes, SlotKey]:
         """The wanted keys that any agreeing set gives, by header. A header contains the key check."""
         keys: dict[bytes, SlotKey] = {}
-        for which in found.against:
+        # Liars can give several sets the same XOR of digests, so that value cannot identify a set.
+        for which in found.agreeing:
             if len(keys) < len(self._wanted):
-                keys |= {each.header: each for each in self._derive(found, which) if each.header in self._wanted}
+                keys |= {each.header: each for each in self._derive(which) if each.header in self._wanted}
         return keys
 
-    def _derive(self, found: Combination, which: bytes) -> list[SlotKey]:
-        """The keys of one agreeing set. ``which`` names it in ``found.against``."""
+    def _derive(self, which: tuple[str, ...]) -> list[SlotKey]:
+        """The keys of one agreeing set."""
         if which in self._keys:
             return self._keys[which]
         columns: dict[int, bytes] = {}
-        for name in self._columns.keys() - set(found.against[which]):
+        for name in which:
             columns |= self._columns[name]
         total = 0
         for index in range(self._quorum.seed_count):

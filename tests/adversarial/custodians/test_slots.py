@@ -95,6 +95,22 @@ def test_new_slots_need_everyone_and_then_open_whoever_lies(five):
     assert collect(five, reading, wanted=made, liars=five.ids[:1], lie=lambda share: share[1:]).blamed == five.ids[:1]
 
 
+def test_liars_that_swap_two_columns_keep_no_ciphertext_closed(five):
+    request, quorum = slot_request(five, 1), five.quorum
+    (key,) = new_keys(five, request)
+    reading = slot_request(five, new_data=False, slots=b"".join(request.slot_ids()))
+    columns = {index: each for own in collect(five, reading)._columns.values() for index, each in own.items()}
+    for liars in itertools.combinations(five.ids, 2):
+        shared = [columns[index] for index in columns if set(liars) <= set(quorum.holders(index))]
+        for one, other in itertools.pairwise(shared):
+
+            def swap(share, one=one, other=other):
+                return other.join(each.replace(other, one) for each in share.split(one))
+
+            answers = collect(five, reading, wanted=[key.header], liars=liars, lie=swap)
+            assert key.header in answers.wanted_keys(answers.combination(confirmed=False))
+
+
 def test_a_rule_that_confirms_no_key_needs_all_custodians(tmp_path):
     names = [(f"ch-{each}", "CH") for each in range(1, 5)]
     committee = build_committee(tmp_path, names, {"at_least": 3}, clock=Clock())

@@ -6,11 +6,13 @@ import dataclasses
 import hashlib
 import io
 from itertools import permutations
+from unittest.mock import Mock
 
 import pytest
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from keyquorum.jobs.methods import JobMethods
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.derivation import Combination, Combiner, DerivedKey, key_check
 from keyquorum_core.errors import Reason
@@ -155,6 +157,21 @@ def test_lies_that_give_the_same_key_blame_no_honest_custodian(to_owner, away, t
     found = job_key(combined(quorum, to_worker, late, candidates), candidates)
     assert found.key == opened.key
     assert set(found.blamed) <= to_owner.keys()
+
+
+@pytest.mark.parametrize(("names", "is_promised"), [("abcde", True), ("abde", False)])
+def test_the_client_promises_a_run_only_if_the_right_key_is_a_candidate(caplog, names, is_promised):
+    quorum = Quorum({"at_least": 3}, [Custodian(name, "CH") for name in "abcde"])
+    combiner = Combiner(quorum, bytes(32))
+    for name in names:
+        values = dict.fromkeys(quorum.indices_of(name), bytes(32))
+        if name in "de":
+            values |= {each: name.encode() * 32 for each in values if set(quorum.holders(each)) == set("cde")}
+        combiner.add(name, values)
+    opened = combiner.conclude()
+    assert (combined(quorum, {}).key in (opened.key, *opened.others)) == is_promised
+    JobMethods._warn(Mock(), "job", opened)
+    assert ("The job runs" in caplog.text) == is_promised
 
 
 def test_the_wrapping_of_a_jobs_key_is_pinned():

@@ -74,3 +74,12 @@ def test_the_check_of_a_planted_key_blames_no_honest_custodian_when_the_lies_are
     later = plot.answers(plot.quorum.ids, key_check=planted.key_check, check_confirmed=found.confirmed)
     assert later.conclude().key == planted
     assert not later.conclude().confirmed
+
+
+@pytest.mark.parametrize(("rule", "size", "liars"), CASES)
+def test_a_confirmed_check_does_not_confirm_the_other_keys_of_a_file(rule, size, liars):
+    plot = Plot(rule, size, liars)
+    names = [name for name in plot.quorum.ids if name not in plot.victims]
+    planted = plot.answers(names).conclude().key
+    later = plot.answers(names, key_check=plot.right.key_check, check_confirmed=True, other_checks=[planted.key_check])
+    assert (later.conclude().key, later.conclude().confirmed) == (planted, False)
