@@ -227,7 +227,9 @@ class Releases:
         await self._show_start(job, request)
 
         async def may_spend() -> bool:
-            return await lacks_only_runs(await self._witnesses.release(entry, request, quorum), quorum)
+            headers = await asyncio.to_thread(lambda: [DataSetHeader.open(each.header) for each in data])
+            rules = [quorum] + [await self.rule(each.key_id, each.epoch) for each in headers]
+            return await lacks_only_runs(await self._witnesses.release(entry, request, quorum), rules)
 
         has_begun = job.state not in (JobState.CLAIMED, JobState.ATTESTING)
         if await decide_runs(self._sequencer, self._witnesses, runs_of(data, leaf), may_spend, has_begun=has_begun):

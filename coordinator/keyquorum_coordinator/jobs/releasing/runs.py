@@ -29,8 +29,8 @@ def runs_of(data: Iterable[pb.DataInput], release: bytes) -> list[Run]:
     return [Run(grant_id=each.id, job_id=leaf.job_id, recipient_sha256=leaf.run, time=leaf.time) for each in limiting]
 
 
-async def lacks_only_runs(trial: Release, quorum: Quorum) -> bool:
-    """Whether a quorum passed every check before the last, which needs the runs' leaves.
+async def lacks_only_runs(trial: Release, rules: Sequence[Quorum]) -> bool:
+    """Whether a quorum of each rule passed every check before the last, which needs the runs' leaves.
 
     Only such a request spends a run. Otherwise any worker with bad evidence would use up a grant."""
     willing = set()
@@ -41,7 +41,7 @@ async def lacks_only_runs(trial: Release, quorum: Quorum) -> bool:
             error = from_status(arrival.answer.refusal)
             if error.reason is Reason.LEDGER_UNWITNESSED and error.details.get("check") == "runs":
                 willing.add(arrival.custodian)
-            if quorum.is_qualified(willing):
+            if all(rule.is_qualified(willing) for rule in rules):
                 return True
     return False
 

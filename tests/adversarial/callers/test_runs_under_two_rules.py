@@ -1,0 +1,73 @@
+"""A job and its data are under epochs with different quorum rules (G6)."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_custodian.server.calls.release_stream import Answering
+from keyquorum_gpu_worker.worker import Worker
+from tests.adversarial.callers.test_runs_during_a_restart import scratch
+from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
+from tests.adversarial.promises.test_real_epochs import agents_config
+from tests.adversarial.reports.test_earlier_quorums import approved, push
+from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
+from tests.support.client_world import job_folder
+
+__all__ = ["older", "scene", "scratch", "with_bob"]
+
+
+@pytest.fixture(autouse=True)
+def impatient(monkeypatch):
+    monkeypatch.setattr("keyquorum_core.release.answers.Answers.worth_asking_again", lambda self: False)
+    monkeypatch.setattr("keyquorum_gpu_worker.job._RUN_SECONDS", 0)
+
+
+async def change_rule(scene, count):
+    await next_roster(scene, rule={"at_least": count})
+    async with connect(scene) as client:
+        await approved(scene, client.key_rotate("key-1", renew=True))
+
+
+async def granted(scene, tmp_path, **terms):
+    """A job folder that uses a new data set of alice, which bob may use."""
+    async with connect(scene) as alice:
+        await push(scene, alice, tmp_path)
+        made = await alice.grant_create("d", to="bob", until="1d", **terms)
+    folder = job_folder(tmp_path / "job")
+    with (folder / "job.toml").open("a") as file:
+        file.write(f'[data]\n{made.grant.data_sha256} = "/data/d"\n')
+    return folder
+
+
+async def submit(scene, folder):
+    async with bobs_profile(scene) as bob:
+        return await bob.submit(folder, key="key-1", classification="personal", regions="CH")
+
+
+async def attempt(scene, job, folder, scratch):
+    scene.running.server.job_requests.dispatcher._held_up.clear()
+    worker = Worker(replace(agents_config(scene, folder), scratch=scratch))
+    await asyncio.to_thread(worker.prepare)
+    try:
+        return await worker.one(job.id)
+    finally:
+        await worker.close()
+
+
+async def test_no_run_is_spent_without_a_quorum_of_the_datas_epoch(scene, tmp_path, scratch, monkeypatch):
+    await change_rule(scene, 3)
+    folder = await granted(scene, tmp_path, runs=1)
+    await change_rule(scene, 2)
+    job = await submit(scene, folder)
+    released, refusals = Answering._released, {scene.committee.ids[0]: RefusedError(Reason.SEALED, "it is sealed")}
+
+    def answer(self, request, outcome):
+        return released(self, request, refusals.get(self._node.config.id, outcome))
+
+    monkeypatch.setattr(Answering, "_released", answer)
+    assert "SEALED" in (await attempt(scene, job, tmp_path / "w1", scratch)).reason
+    refusals.clear()
+    end = await attempt(scene, job, tmp_path / "w2", scratch)
+    assert end.outcome == "completed", end.reason
