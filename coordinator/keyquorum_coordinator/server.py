@@ -55,6 +55,7 @@ from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
 from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.drills import store as drill_store
 from keyquorum_coordinator.drills.engine import Circumstances, Drills
 from keyquorum_coordinator.drills.identity import load_drill_key
@@ -70,6 +71,7 @@ from keyquorum_coordinator.jobs.releasing.subjects import Subjects
 from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.storage_health import ARTIFACTS, DATABASE, StorageHealth
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.telemetry import TelemetryStore
@@ -126,6 +128,7 @@ _MAX_CALLS = 1024  # of each role
 _MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one
 _ANSWER_LEAVES = 0.05  # seconds
 _SWEEP_SECONDS = 1.0
+_HEADERS_SECONDS = 60.0
 _MEASURE_SECONDS = 5.0
 _OUTLOOK_SECONDS = 30.0
 _STOP_LOCK = "serve.lock"
@@ -464,6 +467,7 @@ class CoordinatorServer:
             keep_running(self.storage.run),
             keep_running(self.collateral.run),
             keep_running(self._sweep),
+            keep_running(self._forget_headers),
             keep_running(self.job_requests.retention.run),
             keep_running(self._measure),
             keep_running(self._look_ahead),
@@ -548,6 +552,12 @@ class CoordinatorServer:
                     _log.info("job.timed_out", job=job.job_id, state=str(job.state), attempts=job.attempts)
             except KeyquorumError as error:
                 _log.error("job.sweep_failed", reason=str(error.reason), message=error.message)
+
+    async def _forget_headers(self) -> None:
+        while True:
+            await asyncio.sleep(_HEADERS_SECONDS)
+            await self.sequencer.writable()
+            await kept_headers.forget_ended(self.database, UNFINISHED)
 
     async def _measure(self) -> None:
         while True:

@@ -653,8 +653,7 @@ class JobRequests:
                     Reason.MALFORMED, "the request has neither a statement nor an error", expected="one of them"
                 )
             reachable = [link.id for link in self.fanout.links.values() if link.connected]
-            rule = await self.releases.rule(job.key_id, job.epoch)
-            return await self.dispatcher.turned_down(job, error, reachable, rule)
+            return await self.dispatcher.turned_down(job, error, reachable, await self.releases.rules(job))
         evidence = record.evidence if record is not None and record.worker == peer.name else None
         ended = await self._finish(job, statement, error, evidence, enclosed or Enclosed())
         self.dispatcher.workers.prove(peer.name, job_id)

@@ -16,6 +16,7 @@ from keyquorum_coordinator.jobs import services
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.releasing.grants import may_decrypt
 from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.storage.objects import ObjectStorage
 from keyquorum_core.changes.delegations import STORE
@@ -72,7 +73,9 @@ class DataStoreService(rpc.DataStoreServicer):
         Layout(header.digest, about.body_size)  # checks the size
         await self._free_name(header)
         quota = self._config.max_data_gib_per_owner << 30
-        announce = partial(catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces)
+        announce = partial(
+            catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces, unfinished=UNFINISHED
+        )
         return await self._database.write(announce)
 
     async def _free_name(self, header: DataSetHeader) -> None:

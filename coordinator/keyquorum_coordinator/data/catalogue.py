@@ -7,14 +7,13 @@ from typing import Final
 from sqlalchemy import ColumnElement, delete, func, select, true, update
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_runtime.blocks.layout import Layout
 
@@ -37,10 +36,16 @@ _PAGE: Final = 64  # 16 MiB with the largest headers
 
 
 def announce(
-    header: DataSetHeader, quota: int, now: int, session: Session, *, replaces: bool = False
+    header: DataSetHeader,
+    quota: int,
+    now: int,
+    session: Session,
+    *,
+    replaces: bool = False,
+    unfinished: tuple[str, ...] = (),
 ) -> pb.StoredDataSet:
     """Enter a data set, or replace its header by one of a later epoch. ``quota`` is in bytes for each owner.
-    With ``replaces``, the header can have the same epoch.
+    With ``replaces``, the header can have the same epoch. ``unfinished`` is as for :func:`kept_headers.keep`.
 
     Raises ``EXISTS``, ``QUOTA``, ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
     about = header.description
@@ -67,19 +72,10 @@ def announce(
             created_at=now,
         )
     elif row.epoch < header.epoch:
-        _keep_for_services(row, session)
+        kept_headers.keep(row, header.epoch, unfinished, session)
     row.key_id, row.epoch, row.header = header.key_id, header.epoch, header.encoded
     session.add(row)
     return _message(row)
-
-
-def _keep_for_services(row: DataSetRow, session: Session) -> None:
-    """Only the custodians of a service's epoch answer its agents. They may be no quorum for a later epoch's header."""
-    of_epoch = select(ServiceRow).filter_by(key_id=row.key_id, epoch=row.epoch, revoked=False)
-    for service in session.scalars(of_epoch).all():
-        signed = peek_request(service.manifest).document
-        if isinstance(signed, Manifest) and row.digest in signed.options.data_sets:
-            session.merge(ServiceHeaderRow(service_id=service.service_id, digest=row.digest, header=row.header))
 
 
 def _check_epoch(session: Session, header: DataSetHeader) -> None:

@@ -30,7 +30,7 @@ class ServiceRow(Base):
 
 
 class ServiceHeaderRow(Base):
-    """The header that a service's data set had under the service's own epoch, before it was rewrapped."""
+    """The header that a data set had before it was rewrapped. ``service_id`` is that of a service or a job."""
 
     __tablename__ = "service_headers"
 

@@ -5,6 +5,9 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum_coordinator.data import kept_headers
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
+from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_gpu_worker.worker import Worker
@@ -68,6 +71,28 @@ async def test_no_run_is_spent_without_a_quorum_of_the_datas_epoch(scene, tmp_pa
 
     monkeypatch.setattr(Answering, "_released", answer)
     assert "SEALED" in (await attempt(scene, job, tmp_path / "w1", scratch)).reason
+    assert list(scene.running.server.job_requests.dispatcher._held_up) == [job.id]  # and no worker is paused
     refusals.clear()
     end = await attempt(scene, job, tmp_path / "w2", scratch)
     assert end.outcome == "completed", end.reason
+
+
+async def test_an_earlier_job_needs_only_its_own_quorum_after_a_rewrap(scene, tmp_path, scratch):
+    async def kept():
+        database = scene.running.server.database
+        await kept_headers.forget_ended(database, UNFINISHED)
+        return await database.read(lambda session: session.query(ServiceHeaderRow).count())
+
+    folder = await granted(scene, tmp_path)
+    async with connect(scene) as alice:
+        await approved(scene, alice.key_rotate("key-1"))
+    job = await submit(scene, folder)
+    await change_rule(scene, 3)
+    async with connect(scene) as alice:
+        await alice.data_rewrap("d")
+    await change_rule(scene, 2)
+    assert await kept() == 1
+    await scene.down("is-1")
+    end = await attempt(scene, job, tmp_path / "w1", scratch)
+    assert end.outcome == "completed", end.reason
+    assert await kept() == 0

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import Any
@@ -284,21 +284,25 @@ class Dispatcher:
     # -- jobs that come back ------------------------------------------------------------------------------------------
 
     async def turned_down(
-        self, job: StoredJob, error: KeyquorumError, reachable: Collection[str], rule: Quorum
+        self, job: StoredJob, error: KeyquorumError, reachable: Collection[str], rules: Sequence[Quorum]
     ) -> StoredJob:
         """Handle a worker's report that it could not run its job. The job fails if it was the reason. Otherwise it
         becomes ready again, for other workers.
 
-        ``reachable`` has the custodians that the coordinator reaches. ``rule`` is that of the job's epoch."""
+        ``reachable`` has the custodians that the coordinator reaches. ``rules`` are those of the job's epoch and,
+        after it, of its data sets."""
         now = self._clock()
         manifest = facts_of(job).manifest
         record = self.workers.hear(job.worker)
+        answered = [name for name, refusal in record.jobs.get(job.job_id, {}).items() if refusal is None]
+        # Otherwise each worker would be blamed and paused for data whose custodians are away.
+        rule = next((each for each in rules if not each.is_qualified(answered)), rules[0])
         cause, shown = cause_of(
             naming_clock(error, int(now)),
             record.refusals(job.job_id, rule),
             rule,
             valid=manifest.not_before <= now < manifest.not_after,
-            reachable=self._quorum.is_qualified(reachable) and rule.is_qualified(reachable),
+            reachable=self._quorum.is_qualified(reachable) and rule.is_qualified(set(reachable) & set(rules[0].ids)),
             asked=self._quorum.ids,
         )
         self.workers.end(job.worker, job.job_id)

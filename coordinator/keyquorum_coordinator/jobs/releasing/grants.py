@@ -11,11 +11,10 @@ from typing import Final
 from sqlalchemy import delete, func, or_, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import catalogue
+from keyquorum_coordinator.data import catalogue, kept_headers
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
-from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant, needs_grant, no_grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
@@ -146,10 +145,7 @@ class Grants:
                 if manifest.options.service is None
                 else "Push the same file again. For other data, run `keyquorum service update DIR` after the push.",
             )
-        if manifest.options.service is not None:
-            kept = select(ServiceHeaderRow.header).filter_by(digest=digest)
-            kept = kept.join(ServiceRow, ServiceRow.service_id == ServiceHeaderRow.service_id)
-            stored = session.scalar(kept.filter_by(key_id=manifest.key_id, epoch=manifest.epoch).limit(1)) or stored
+        stored = kept_headers.find(manifest, digest, session) or stored
         header = DataSetHeader.open(stored)
         require_usable(header, manifest)
         is_foreign = needs_grant(header, manifest.owner, manifest.owner_identity, manifest.delegate)

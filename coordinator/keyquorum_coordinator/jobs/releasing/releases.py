@@ -12,6 +12,7 @@ import asyncio
 import hashlib
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import asdict, astuple, dataclass
 from functools import cached_property, partial
 from typing import Any
@@ -39,7 +40,7 @@ from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.telemetry import worker_digest
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tlog_proof import TlogProof, encode_proof
@@ -227,8 +228,7 @@ class Releases:
         await self._show_start(job, request)
 
         async def may_spend() -> bool:
-            headers = await asyncio.to_thread(lambda: [DataSetHeader.open(each.header) for each in data])
-            rules = [quorum] + [await self.rule(each.key_id, each.epoch) for each in headers]
+            rules = [quorum, *await self._rules_of_data(data)]
             return await lacks_only_runs(await self._witnesses.release(entry, request, quorum), rules)
 
         has_begun = job.state not in (JobState.CLAIMED, JobState.ATTESTING)
@@ -366,6 +366,17 @@ class Releases:
         """The quorum rule in the epoch's certificate, or the roster's if the certificate is not known yet."""
         certified = await self._certified.of(key_id, epoch)
         return self._fanout.quorum if certified is None else certified.quorum
+
+    async def rules(self, job: StoredJob) -> list[Quorum]:
+        """The rule of the job's epoch, and those of its data sets, unless it may no longer use them."""
+        found = [await self.rule(job.key_id, job.epoch)]
+        with suppress(RefusedError, StateError):
+            found += await self._rules_of_data(await self.grants.inputs(facts_of(job).manifest))
+        return found
+
+    async def _rules_of_data(self, data: Sequence[pb.DataInput]) -> list[Quorum]:
+        headers = await asyncio.to_thread(lambda: [DataSetHeader.open(each.header) for each in data])
+        return [await self.rule(each.key_id, each.epoch) for each in headers]
 
     async def _show_start(self, job: StoredJob, request: pb.ReleaseRequest) -> None:
         """Add the job's submission leaf to the request if a custodian reports the job's epoch as retired. A retired
