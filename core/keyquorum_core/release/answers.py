@@ -36,6 +36,7 @@ from keyquorum_core.release.protocol import (
     Window,
     open_share,
     open_window,
+    require_current,
     verify_answer,
     window_in_words,
 )
@@ -292,6 +293,9 @@ class Answers:
                 expected="a known window, or a window statement with the answer",
                 actual=window_in_words(answer.window),
             )
+        # A coordinator could show a window in time, and delay the request until it has broken that answer key.
+        if self._role == "owner":
+            require_current(self._windows[place], int(self._clock()))
         verify_answer(
             answer,
             self._windows[place],

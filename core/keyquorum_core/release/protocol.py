@@ -59,6 +59,7 @@ __all__ = [
     "make_window",
     "open_share",
     "open_window",
+    "require_current",
     "share_info",
     "sign_answer",
     "verify_answer",
@@ -334,6 +335,13 @@ def open_window(
             expected=f"{custodian} in {cluster}",
             actual=f"{window.custodian} in {window.cluster}",
         )
+    require_current(window, now, skew)
+    return window
+
+
+def require_current(window: Window, now: int, skew: int = 30) -> None:
+    """Raises :class:`RefusedError` (``STALE``) unless the window counts at ``now``."""
+    what = f"the window of {window.custodian}"
     if not window.not_before - skew <= now < window.not_after + skew:
         ahead = window.not_before + WINDOW_SECONDS // 2 - now
         raise RefusedError(
@@ -344,7 +352,6 @@ def open_window(
             next_step="Correct the clock that is wrong. If both are right, the coordinator sent an old window.",
             details={AHEAD: str(ahead)},
         )
-    return window
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,7 @@ from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
+from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.tls.certificates import self_signed
@@ -140,6 +141,22 @@ async def test_the_limit_of_g4_who_breaks_ed25519_within_a_window_plants_a_key(w
     key = purpose_key(combine_root(contributions(coordinator.planted, bound), bound), bound, "bundle")
     decrypt_stream(key, io.BytesIO(job.artifacts["bundle"]), plain, binding(job_id, "bundle"))
     assert b"print('hello')" in plain.getvalue()
+
+
+@pytest.mark.parametrize("repeats_statement", [True, False])
+async def test_an_answer_key_ends_although_the_owner_has_seen_it_in_time(
+    world, tmp_path, monkeypatch, repeats_statement
+):
+    take = Answers.take
+
+    def delayed(answers, answer, statement):
+        answers._clock = time.time
+        take(answers, replace(answer, signature=bytes(64)), statement)
+        answers._clock = lambda: time.time() + 120
+        take(answers, answer, statement if repeats_statement else b"")
+
+    monkeypatch.setattr(Answers, "take", delayed)
+    assert await reason_of_submitting_to(BreaksAnswerKeys(world), tmp_path) is Reason.STALE
 
 
 def stranger(name: str) -> FakeCustodian:
