@@ -10,7 +10,7 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.data_tables import DataSetRow
-from keyquorum_coordinator.storage.database import Database, JobRow, KeyRow
+from keyquorum_coordinator.storage.database import CeremonyRow, Database, JobRow, KeyRow
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.datasets.header import DataSetHeader
@@ -47,7 +47,7 @@ def _names(manifest: bytes, digest: str) -> bool:
 
 
 def find(manifest: Manifest, digest: str, session: Session) -> bytes | None:
-    """The header of this data set that is kept for the manifest's epoch, unless its own epoch is destroyed."""
+    """The header of this data set that is kept for the manifest's epoch, unless its own epoch may be erased."""
     kept = select(ServiceHeaderRow.header).filter_by(digest=digest)
     if manifest.options.service is None:
         kept = kept.join(JobRow, JobRow.job_id == ServiceHeaderRow.service_id)
@@ -56,8 +56,19 @@ def find(manifest: Manifest, digest: str, session: Session) -> bytes | None:
     found = session.scalar(kept.filter_by(key_id=manifest.key_id, epoch=manifest.epoch).limit(1))
     if found is None or manifest.options.service is not None:
         return found
-    state = select(KeyRow.state).filter_by(key_id=manifest.key_id, epoch=DataSetHeader.open(found).epoch)
-    return None if session.scalar(state) == "destroyed" else found
+    epoch = DataSetHeader.open(found).epoch
+    if epoch != manifest.epoch and _may_be_erased(manifest.key_id, epoch, session):
+        return None
+    return found
+
+
+def _may_be_erased(key_id: str, epoch: int, session: Session) -> bool:
+    if session.scalar(select(KeyRow.state).filter_by(key_id=key_id, epoch=epoch)) == "destroyed":
+        return True
+    # After the others have erased, a liar can withhold its receipt or have the ceremony abandoned.
+    erasures = select(CeremonyRow.number).filter_by(kind="destroy", key_id=key_id, epoch=epoch)
+    all_consented = CeremonyRow.present != ""
+    return session.scalar(erasures.where(all_consented).limit(1)) is not None
 
 
 async def forget_ended(database: Database, unfinished: tuple[str, ...]) -> None:

@@ -24,6 +24,7 @@ from keyquorum_coordinator.jobs.stored.uncommitted import ABANDONED_SECONDS, idl
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import ArtifactRow, Base, JobRow
+from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS
@@ -145,6 +146,7 @@ def _expire(session: Session, now: int) -> list[StoredJob]:
 
 
 def _delete_rows(session: Session, job_id: str) -> None:
+    session.execute(delete(ServiceHeaderRow).filter_by(service_id=job_id))
     for table in filter(_belongs_to_job, reversed(Base.metadata.sorted_tables)):
         session.execute(delete(table).where(table.c.job_id == job_id))
 

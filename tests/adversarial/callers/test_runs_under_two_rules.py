@@ -5,10 +5,11 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum_coordinator.ceremonies.destroy import Destroying
 from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_gpu_worker.worker import Worker
 from tests.adversarial.callers.test_runs_during_a_restart import scratch
@@ -77,12 +78,8 @@ async def test_no_run_is_spent_without_a_quorum_of_the_datas_epoch(scene, tmp_pa
     assert end.outcome == "completed", end.reason
 
 
-async def test_an_earlier_job_needs_only_its_own_quorum_after_a_rewrap(scene, tmp_path, scratch):
-    async def kept():
-        database = scene.running.server.database
-        await kept_headers.forget_ended(database, UNFINISHED)
-        return await database.read(lambda session: session.query(ServiceHeaderRow).count())
-
+async def job_before_a_rewrap(scene, tmp_path):
+    """A job of epoch 2. Its data has moved from epoch 1 to epoch 3, which has another rule."""
     folder = await granted(scene, tmp_path)
     async with connect(scene) as alice:
         await approved(scene, alice.key_rotate("key-1"))
@@ -90,9 +87,47 @@ async def test_an_earlier_job_needs_only_its_own_quorum_after_a_rewrap(scene, tm
     await change_rule(scene, 3)
     async with connect(scene) as alice:
         await alice.data_rewrap("d")
+    return job
+
+
+async def kept(scene):
+    database = scene.running.server.database
+    await kept_headers.forget_ended(database, UNFINISHED)
+    return await database.read(lambda session: session.query(ServiceHeaderRow).count())
+
+
+async def test_an_earlier_job_needs_only_its_own_quorum_after_a_rewrap(scene, tmp_path, scratch):
+    job = await job_before_a_rewrap(scene, tmp_path)
     await change_rule(scene, 2)
-    assert await kept() == 1
+    assert await kept(scene) == 1
     await scene.down("is-1")
     end = await attempt(scene, job, tmp_path / "w1", scratch)
     assert end.outcome == "completed", end.reason
-    assert await kept() == 0
+    assert await kept(scene) == 0
+
+
+async def test_a_deleted_job_keeps_no_header(scene, tmp_path):
+    job = await job_before_a_rewrap(scene, tmp_path)
+    async with bobs_profile(scene) as bob:
+        await bob.cancel(job.id)
+        await bob.delete(job.id)
+    assert await kept(scene) == 0
+
+
+async def test_an_erasure_without_one_receipt_ends_no_job(scene, tmp_path, scratch, monkeypatch):
+    job = await job_before_a_rewrap(scene, tmp_path)
+    receipt, erased = Destroying._receipt, asyncio.Barrier(3)
+
+    async def denied(self, link, request):
+        answer = await receipt(self, link, request)
+        await erased.wait()
+        if link.id == "is-1":
+            raise RefusedError(Reason.NOT_FOUND, "no such ceremony")
+        return answer
+
+    monkeypatch.setattr(Destroying, "_receipt", denied)
+    async with connect(scene) as alice:
+        with pytest.raises(KeyquorumError, match="receipts are missing"):
+            await approved(scene, alice.key_destroy("key-1", 1))
+    end = await attempt(scene, job, tmp_path / "w1", scratch)
+    assert end.outcome == "completed", end.reason
