@@ -47,6 +47,7 @@ class Acting:
             return await self._delegates.acting(peer, name, method, is_open=is_open)
         try:
             if name not in ("", peer.name) and await self._is_for_team(peer, name):
+                await self._owner(peer, peer.name)  # the team's list can still name someone who has left
                 return await self._delegates.acting(peer, name, method)
             return await self._owner(peer, name or peer.name)
         except RefusedError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
@@ -117,6 +118,7 @@ class ChangesService(rpc.ChangesServicer):
         await self._check_signer(value.identity, value.signer)
         if isinstance(value, Withdrawal) and await self._is_valid(value):
             await self._database.write(partial(ended.withdraw, value, change.digest))
+        is_new = isinstance(value, DataSetValue) and await self._database.read(partial(ended.is_unseen, change.digest))
         answer = await self._enter(request, question)
         if isinstance(value, Delegations):
             self._delegated(value.owner)
@@ -126,11 +128,20 @@ class ChangesService(rpc.ChangesServicer):
             self._noticed()
         if isinstance(value, DataSetValue):
             statements = await asyncio.to_thread(self._changes.verified, question, answer)
-            if statements.confirmation(change.digest).applied:
+            # A thief of the TLS key could send an old removal again, and so end later grants.
+            if statements.confirmation(change.digest).applied and (is_new or await self._is_newest(value, change)):
                 row = await self._changes.contents.find(change.replaces) if change.replaces else None
                 before = None if row is None else DataSetValue.of(row.content)
                 await self._database.write(partial(ended.replace_grants, before, value, int(self._clock())))
         return answer
+
+    async def _is_newest(self, value: DataSetValue, change: Bulletin) -> bool:
+        """False if that is in doubt."""
+        question = Question(secrets.token_hex(16), (value.topic.tag,))
+        statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+        with suppress(KeyquorumError):
+            return statements.newest(value.topic).digest == change.digest
+        return False
 
     async def _is_valid(self, value: Withdrawal) -> bool:
         """A withdrawal needs no predecessor, so only its signer matters. False if that is in doubt."""

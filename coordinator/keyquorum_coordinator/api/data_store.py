@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -66,8 +66,10 @@ class DataStoreService(rpc.DataStoreServicer):
                 raise RefusedError(reason, f"the data set belongs to another {what}", expected=own, actual=named)
         if (delegation := peer_of(context).delegation) is not None:
             delegation.require_data(header)
+        may_replace = True
         if header.signer != about.owner_identity and await self._withdrawals.teams.is_of_member(header):
             await self._withdrawals.check_owner(about.owner_identity)
+            may_replace = await self._may_still_store(header)
         else:
             await self._withdrawals.check_signer(about.owner_identity, header.signer)
         Layout(header.digest, about.body_size)  # checks the size
@@ -76,7 +78,23 @@ class DataStoreService(rpc.DataStoreServicer):
         announce = partial(
             catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces, unfinished=UNFINISHED
         )
-        return await self._database.write(announce)
+        return await self._database.write(partial(announce, may_replace=may_replace))
+
+    async def _may_still_store(self, header: DataSetHeader) -> bool:
+        """Whether the member who has signed this header may store its data set now."""
+        about, withdrawals = header.description, self._withdrawals
+        team = await withdrawals.teams.of(about.owner, doubted=True)
+        for each in () if team is None else team.delegations:
+            if each.fingerprint == header.signer.fingerprint and STORE in each.actions:
+                with suppress(RefusedError):
+                    each.require_in_date(int(self._clock()))
+                    each.require_data(header)
+                    await withdrawals.check_signer(header.signer)
+                    return True
+        with suppress(RefusedError):  # it may have become the heir
+            await withdrawals.check_signer(about.owner_identity, header.signer)
+            return True
+        return False
 
     async def _free_name(self, header: DataSetHeader) -> None:
         """If an earlier identity of the owner has a data set with this name, that one keeps only its digest."""

@@ -65,7 +65,15 @@ class ReviewsService(rpc.ReviewsServicer):
     async def PutMailbox(self, request: pb.ReviewDocument, context: _Context) -> pb.ReviewDone:
         mailbox = await asyncio.to_thread(Mailbox.open, request.envelope)
         await self._job_requests.withdrawals.check_signer(mailbox.identity)
-        row = MailboxRow(owner=peer_of(context).name, envelope=request.envelope)
+        me, heirs = peer_of(context).name, self._job_requests.withdrawals.heirs
+        query = select(MailboxRow.envelope).filter_by(owner=me)
+        before = await self._database.read(lambda session: session.scalar(query))
+        is_other = before is not None and Mailbox.peek(before).identity != mailbox.identity
+        signer = mailbox.identity.fingerprint
+        # A thief of the TLS key could replace it by one that every sender refuses.
+        if is_other and self._job_requests.fanout.roster.cluster_id and not await heirs.has_name(me, signer):
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"the signer of this key is not {me}", actual=signer)
+        row = MailboxRow(owner=me, envelope=request.envelope)
         await self._database.write(lambda session: session.merge(row))
         return pb.ReviewDone()
 
@@ -180,7 +188,9 @@ class ReviewsService(rpc.ReviewsServicer):
             signers = {
                 each.name: each.identity for each in (await lock_of(self._job_requests.artifacts, request.id)).reviewers
             }
-            subject, table = claimed.subject, update(HeldRow).filter_by(job_id=request.id, owner=me, reader=claimed.to)
+            # A thief of the TLS key could overwrite an approval with that of another result.
+            subject = (await self._job_requests.artifacts.state(request.id, "result")).sha256.hex()
+            table = update(HeldRow).filter_by(job_id=request.id, owner=me, reader=claimed.to)
             before = await self._database.read_plain(lambda database: decisions_for(database, request.id, claimed.to))
         else:
             asked = await asyncio.to_thread(GrantRequest.open, row.envelope)

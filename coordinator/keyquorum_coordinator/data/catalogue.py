@@ -42,10 +42,12 @@ def announce(
     session: Session,
     *,
     replaces: bool = False,
+    may_replace: bool = True,
     unfinished: tuple[str, ...] = (),
 ) -> pb.StoredDataSet:
     """Enter a data set, or replace its header by one of a later epoch. ``quota`` is in bytes for each owner.
     With ``replaces``, the header can have the same epoch. ``unfinished`` is as for :func:`kept_headers.keep`.
+    Without ``may_replace``, a replacement raises ``DELEGATION``.
 
     Raises ``EXISTS``, ``QUOTA``, ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
     about = header.description
@@ -60,6 +62,14 @@ def announce(
         )
     if row is not None and (row.epoch > header.epoch or (row.epoch == header.epoch and not replaces)):
         return _message(row)
+    # With a TLS key of the team, a former member could overwrite the only copy of the data's key.
+    if row is not None and not may_replace and row.header != header.encoded:
+        raise RefusedError(
+            Reason.DELEGATION,
+            f"the signer of this header may no longer change {about.name}",
+            actual=header.signer.fingerprint,
+            next_step=f"To move the stored data set to the newest epoch, run `keyquorum data rewrap {about.name}`.",
+        )
     _check_epoch(session, header)
     if row is None:
         _check_quota(session, about.owner, about.body_size, quota)

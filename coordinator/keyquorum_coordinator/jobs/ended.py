@@ -20,7 +20,12 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.release.key_request import peek_request
 
-__all__ = ["replace_grants", "withdraw"]
+__all__ = ["is_unseen", "replace_grants", "withdraw"]
+
+
+def is_unseen(digest: str, session: Session) -> bool:
+    """Whether the coordinator has not stored this change yet."""
+    return session.scalar(select(ChangeRow.digest).filter_by(digest=digest).limit(1)) is None
 
 
 def withdraw(value: Withdrawal, digest: str, session: Session) -> None:
@@ -31,7 +36,7 @@ def withdraw(value: Withdrawal, digest: str, session: Session) -> None:
         data = session.get(DataSetRow, grant.data_sha256)
         grant.revoked |= data is None or DataSetHeader.open(data.header).description.owner_identity == value.identity
     # The ledger ignores a repeated withdrawal, so its name must not end later services.
-    is_new = session.scalar(select(ChangeRow.digest).filter_by(digest=digest).limit(1)) is None
+    is_new = is_unseen(digest, session)
     for row in session.scalars(select(ServiceRow).filter_by(owner=value.owner, revoked=False)).all():
         asked = peek_request(row.manifest)
         if asked.document.owner_identity != value.identity:

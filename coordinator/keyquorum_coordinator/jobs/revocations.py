@@ -265,6 +265,7 @@ class Withdrawals:
         signer = await asyncio.to_thread(Deletion.signer_of, order, cluster_id, kind, subject, now)
         if peer.delegation is not None and signer.fingerprint == peer.delegation.fingerprint:
             peer.delegation.require_action(STORE)
+            await self.check_signer(signer)  # the team's list can still name a retired key
             return
         if signer != owner and await self.heirs.has_name(peer.name, signer.fingerprint):
             owner = signer

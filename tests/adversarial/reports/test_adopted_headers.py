@@ -1,5 +1,7 @@
 """An owner has signed, granted or stored a false header. Its later commands must not build on that."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from sqlalchemy import update
 
@@ -10,6 +12,7 @@ from keyquorum.data.sealed.opening import open_header
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.store import Store
 from keyquorum.jobs.grants.named_data import find_data
+from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_coordinator.data import catalogue
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -174,6 +177,7 @@ async def test_a_push_of_a_colleagues_file_warns_of_another_header(owners, tmp_p
 
 
 async def test_a_push_does_not_sign_a_givers_header_of_own_data(owners, tmp_path, monkeypatch):
+    monkeypatch.setattr(DataStoreService, "_may_still_store", AsyncMock(return_value=True))  # a hostile coordinator
     monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     scene, old = owners.scene, owners.new("alice")
     async with connect(scene) as alice:

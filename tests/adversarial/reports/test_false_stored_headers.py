@@ -1,6 +1,7 @@
 """A former member signs a header with a false key, and the coordinator shows it as the stored one."""
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,6 +12,7 @@ from keyquorum.data.sealed.opening import open_header
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.store import Store
 from keyquorum.jobs.grants.named_data import find_data
+from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.crypto.signing import Identity
@@ -101,6 +103,7 @@ async def test_a_push_registers_its_epoch(scene, tmp_path, monkeypatch, caplog, 
 
 
 async def test_pull_and_push_keep_the_real_epoch(scene, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(DataStoreService, "_may_still_store", AsyncMock(return_value=True))  # a hostile coordinator
     async with connect(scene) as alice, bobs_profile(scene) as bob:
         signer = await member(scene, alice, bob)
         await push(scene, alice, tmp_path)
