@@ -166,7 +166,7 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def Remove(self, request: pb.DataSetName, context: Context) -> pb.RemoveDataSetResponse:
         blocks = await self._own(request.name, context)
-        header = await self._header(peer_of(context).name, request.name)
+        header = await self._header(peer_of(context).name, blocks.layout.data_set)
         about = header.description
         await self._withdrawals.check_deletion(
             request.deletion, DATA_SET, header.digest, peer_of(context), about.owner_identity

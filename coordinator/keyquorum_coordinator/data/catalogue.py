@@ -52,6 +52,8 @@ def announce(
     Raises ``EXISTS``, ``QUOTA``, ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
     about = header.description
     row = session.scalar(select(DataSetRow).filter_by(owner=about.owner, name=about.name))
+    if row is None and (row := session.get(DataSetRow, header.digest)) is not None:
+        row.name = about.name
     if row is not None and (row.digest, row.key_id) != (header.digest, header.key_id):
         raise StateError(
             Reason.EXISTS,
@@ -158,7 +160,13 @@ def mark(digest: str, complete: bool, session: Session) -> None:
 
 def unname(digest: str, session: Session) -> None:
     """Free a data set's name. Its digest takes the name's place."""
-    session.execute(update(DataSetRow).filter_by(digest=digest).values(name=digest))
+    # A thief of the TLS key could block this with a chain of data sets, each named with the digest of the last.
+    chain, row = [], session.get(DataSetRow, digest)
+    while row is not None and row.name != row.digest:
+        chain.append(row.digest)
+        row = session.scalar(select(DataSetRow).filter_by(owner=row.owner, name=row.digest))
+    for each in reversed(chain):
+        session.execute(update(DataSetRow).filter_by(digest=each).values(name=each))
 
 
 def forget(digest: str, session: Session) -> None:
