@@ -18,7 +18,6 @@ from functools import partial
 from operator import attrgetter
 
 import grpc.aio
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.learning import Learning
@@ -27,8 +26,7 @@ from keyquorum_coordinator.ceremonies.rejoin import Vouching
 from keyquorum_coordinator.ceremonies.scheduled_plans import Certified, policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.notices import Notices
-from keyquorum_coordinator.jobs.stored.states import FINAL
-from keyquorum_coordinator.storage.database import Database, JobRow, KeyRow, StaleRow
+from keyquorum_coordinator.storage.database import Database, KeyRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
@@ -178,10 +176,7 @@ class Tending:
         policy = (await self._certified(epoch)).plan.policy
         if self._now() < epoch.retired_at + policy.retain_seconds:
             return
-        running = select(JobRow.job_id).where(
-            JobRow.key_id == epoch.key_id, JobRow.epoch == epoch.epoch, JobRow.state.not_in(FINAL)
-        )
-        if await self._database.read(lambda session: session.scalars(running.limit(1)).first()) is not None:
+        if await self._ceremonies.has_jobs(epoch.key_id, epoch.epoch):
             return
         if policy.canary or not (await self._needed(epoch) or await self._may_lack_notices(epoch)):
             await self._order(epoch, Kind.DESTROY, epoch.epoch)

@@ -24,8 +24,9 @@ from keyquorum_coordinator.ceremonies.make import Making
 from keyquorum_coordinator.ceremonies.rebuild import Rebuilding
 from keyquorum_coordinator.ceremonies.takeover import Takeover
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.ledger.changes import Changes
-from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, KeyRow, StaleRow
+from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, JobRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_coordinator.storage.rosters import keep_roster, later_digests
@@ -225,12 +226,19 @@ class Ceremonies:
         return await self._database.read(lambda session: _records(session, key_id, running, before, limit))
 
     async def run(
-        self, plan_envelope: bytes, question: Question | None = None, *, brief: bool = False, silent: bool = False
+        self,
+        plan_envelope: bytes,
+        question: Question | None = None,
+        *,
+        brief: bool = False,
+        silent: bool = False,
+        spares_jobs: bool = False,
     ) -> AsyncGenerator[CeremonyProgress]:
         """Start, resume or join the ceremony of a plan, and follow it to its end.
 
         Raises the error that stopped it, with custodian, step and cause. An invalid plan is refused before custodians
-        are asked. If the key's policy orders the plan, custodians check that it is due.
+        are asked. If the key's policy orders the plan, custodians check that it is due. With ``spares_jobs``, such a
+        plan erases no epoch of an unfinished job (``KEY_STATE``).
 
         If this call starts the ceremony, custodians answer ``question`` when they have activated a new epoch. ``brief``
         leaves out the reports about single custodians that another report follows at once, and ``silent`` all that only
@@ -241,6 +249,11 @@ class Ceremonies:
         plan = ordered.plan
         run = self._runs.get(plan.ceremony_id)
         if run is None:
+            # Custodians know no jobs, and a thief of an operator's TLS key can send a plan without signatures.
+            is_scheduled_erasure = plan.kind is Kind.DESTROY and not ordered.signers
+            if spares_jobs and is_scheduled_erasure and await self.has_jobs(plan.key_id, plan.epoch):
+                message = f"unfinished jobs still need epoch {plan.epoch} of key {plan.key_id}"
+                raise StateError(Reason.KEY_STATE, message, next_step="Wait for them, or use `keyquorum key destroy`.")
             # An erasure waits for every custodian and cannot be cancelled, so a silent one could take all places.
             erasing = sum(each.is_erasing for each in self._runs.values())
             if self.running - erasing >= _MAX_RUNNING:
@@ -260,6 +273,11 @@ class Ceremonies:
                 continue
             if not (brief and progress.custodian) or await run.stays_last(progress, _NOTICEABLE):
                 yield progress
+
+    async def has_jobs(self, key_id: str, epoch: int) -> bool:
+        """Whether a job of this epoch has not ended."""
+        query = select(JobRow.job_id).filter_by(key_id=key_id, epoch=epoch).where(JobRow.state.in_(UNFINISHED))
+        return await self._database.read(lambda session: session.scalar(query.limit(1))) is not None
 
     async def resume(self, key_id: str = "") -> int:
         """Resume the unfinished ceremonies that no coordinator drives, or all of one key. Returns how many."""
