@@ -148,7 +148,7 @@ class _Run(Followed[Event]):
         self.add(Event(self.order.drill_id, moment, self.done, len(self.kinds), report))
 
     def stop(self) -> None:
-        """Stop the drill, because another coordinator has taken it over. Its faults are undone."""
+        """Stop the drill, unless it is undoing its faults already."""
         if self.task is not None and not self.ending:
             self.task.cancel()
 
@@ -193,7 +193,7 @@ class Drills:
         run = self._run
         if run is None or run.task is None or (drill_id and run.order.drill_id != drill_id):
             return False
-        run.task.cancel()
+        run.stop()
         await asyncio.wait([run.task])
         return True
 

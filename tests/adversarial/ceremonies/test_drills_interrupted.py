@@ -115,6 +115,19 @@ async def test_a_cancelled_drill_is_undone_and_reported(scene: DrillScene) -> No
     assert (await scene.drill("restore")).passed
 
 
+async def test_a_late_cancel_waits_until_the_drill_is_undone(scene, monkeypatch):
+    finish, cancels = scene.drills._finish, []
+
+    async def finish_with_cancel(*given, **named):
+        cancels.append(asyncio.create_task(scene.drills.cancel("")))
+        await finish(*given, **named)
+
+    monkeypatch.setattr(scene.drills, "_finish", finish_with_cancel)
+    assert (await scene.drill("split-view")).passed
+    assert await cancels[0]
+    assert not any(node.canary.any for node in scene.committee.nodes.values())
+
+
 async def test_a_restore_is_rehearsed_where_there_are_backups_and_fails_where_nobody_has_any(
     scene: DrillScene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
