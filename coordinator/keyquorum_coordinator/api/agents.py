@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
@@ -20,7 +19,7 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, check, within
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import peek_manifest
-from keyquorum_core.job.service import MAX_BUNDLE
+from keyquorum_core.job.service import MAX_BUNDLE, revocation_id_of
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.release.answers import by_custodian, in_words
@@ -82,7 +81,7 @@ class AgentsService(rpc.ServicesServicer):
         owner = await self._owner_of(request.service_id, context)
         signed = GrantRevocation.open(request.signed.revocation, owner)
         # With the owner's TLS key, one old revocation could delete every service.
-        if not base64.b32decode(f"{request.service_id}aaaaaa", casefold=True).hex().startswith(signed.grant_id):
+        if signed.grant_id != revocation_id_of(request.service_id):
             raise RefusedError(Reason.DIGEST, "the owner has signed another revocation", actual=signed.grant_id)
         await self._job_requests.withdrawals.check_signer(owner)
         await self._database.write(partial(services.revoke, peer_of(context).name, request.service_id))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
@@ -22,7 +23,16 @@ from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.basics import ANYWHERE
 
-__all__ = ["ANYWHERE", "MAX_BUNDLE", "MAX_SERVICE_LIFETIME", "PACKAGES_MOUNT", "SERVICE", "Service", "revocation_id"]
+__all__ = [
+    "ANYWHERE",
+    "MAX_BUNDLE",
+    "MAX_SERVICE_LIFETIME",
+    "PACKAGES_MOUNT",
+    "SERVICE",
+    "Service",
+    "revocation_id",
+    "revocation_id_of",
+]
 
 MAX_SERVICE_LIFETIME: Final = 366 * 86400
 MAX_BUNDLE: Final = 2 << 20
@@ -97,3 +107,8 @@ SERVICE: Final = replace(nested(Service), fits=lambda value: value is None or is
 def revocation_id(subject: bytes) -> str:
     """The ``grant_id`` in the revocation of the service whose manifest has this SHA-256."""
     return subject[:16].hex()
+
+
+def revocation_id_of(service_id: str) -> str:
+    """:func:`revocation_id` for a valid id of a service, which has the first 130 bits of that digest."""
+    return revocation_id(base64.b32decode(f"{service_id}aaaaaa", casefold=True))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import logging
 import os
 import secrets
@@ -46,7 +45,7 @@ from keyquorum_core.job.artifact import ciphertext_size
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.bundle import bundle_size
 from keyquorum_core.job.manifest import MAX_LIFETIME, job_id, open_manifest, peek_manifest, sign_manifest, subject
-from keyquorum_core.job.service import MAX_BUNDLE, MAX_SERVICE_LIFETIME, PACKAGES_MOUNT, revocation_id
+from keyquorum_core.job.service import MAX_BUNDLE, MAX_SERVICE_LIFETIME, PACKAGES_MOUNT, revocation_id, revocation_id_of
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.key_request import peek_request
@@ -254,7 +253,7 @@ class ServiceMethods:
             ids = set(map(_ledger_id, found))
             # An id needs no list either. The coordinator could show a decoy that has this id as its name.
             if JOB_ID.fullmatch(name):
-                ids.add(revocation_id(base64.b32decode(f"{name}aaaaaa", casefold=True)))
+                ids.add(revocation_id_of(name))
             if ids:
                 await listing.end(report, ids, f"service {service}")
             if report.is_empty:
