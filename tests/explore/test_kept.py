@@ -81,7 +81,7 @@ DEFENCES = {
         "push, continue, sign",
     ),
     "each oldest epoch counts": ("ciphers", HIDDEN, _oldest, "restricting(topic)", "restricting(topic)[-1:]", ONCE),
-    "each erasure counts": ("erasures", HIDDEN, CeremonySeat.require_not_erased, "epoch)))", "epoch))[-1:])", ONCE),
+    "each erasure counts": ("erasures", HIDDEN, Changes.require_not_erased, "epoch)))", "epoch))[-1:])", ONCE),
     "each certificate counts": (
         "certificates", UNDONE, CeremonySeat.span, "(key_id)))", "(key_id))[:2])",
         "make epoch 3, continue, make epoch 4, continue",

@@ -112,7 +112,7 @@ class AgentsService(rpc.ServicesServicer):
         await self._database.write(
             partial(places.take_place, job.job_id, agent, self._now(), reports=request.reports, listening=listening)
         )
-        quorum = await job_requests.releases.rule(job.key_id, job.epoch)
+        rules, is_leased = await job_requests.releases.rules(job), False
         until = self._now() + facts_of(job).manifest.service.lease_seconds
         verdicts, shares, refusals = Verdicts(job, asked.evidence), set[str](), dict[str, str]()
         try:
@@ -126,9 +126,9 @@ class AgentsService(rpc.ServicesServicer):
                         event.leaf, event.leaf_proof = shown.leaf, shown.proof
                     if arrival.answer.HasField("refusal"):
                         refusals[arrival.custodian] = in_words(from_status(arrival.answer.refusal))
-                    elif not quorum.is_qualified(shares):
+                    elif not is_leased:
                         shares.add(arrival.custodian)
-                        if quorum.is_qualified(shares):
+                        if is_leased := all(each.is_qualified(shares) for each in rules):
                             await self._database.write(partial(places.leased, job.job_id, agent, until))
                     yield event
         except KeyquorumError as error:
@@ -136,6 +136,10 @@ class AgentsService(rpc.ServicesServicer):
             await self._database.write(partial(places.refused, job.job_id, agent, why))
             if not refusals:  # otherwise the agent explains the answers itself
                 raise
+        else:
+            if not is_leased:
+                why = by_custodian(refusals) or "no quorum of its data's epoch is left"
+                await self._database.write(partial(places.refused, job.job_id, agent, why))
         finally:
             job_requests.quarantine.judge(verdicts)
 

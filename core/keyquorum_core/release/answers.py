@@ -41,8 +41,10 @@ from keyquorum_core.release.protocol import (
     window_in_words,
 )
 
-__all__ = ["MAY_PASS", "Answers", "by_custodian", "check_leaf", "check_shown", "in_words", "next_step"]
+__all__ = ["MAY_PASS", "PARTS_CHECK", "Answers", "by_custodian", "check_leaf", "check_shown", "in_words", "next_step"]
 
+PARTS_CHECK = "parts"
+"""In the details of an error: a quorum has answered, but those who have a data set's other parts have not."""
 _MAX_VALUE = 300
 _NOT_ASKED = frozenset({Reason.UNAVAILABLE, Reason.TIMEOUT})
 MAY_PASS = _NOT_ASKED | {Reason.STALE, Reason.LEDGER_CONFLICT, Reason.LEDGER_UNWITNESSED}
@@ -403,10 +405,15 @@ class Answers:
             stated = "; ".join(f"{name}: {terms.words()}" for name, terms in sorted(self._stated.items()))
             missing_words = f"no quorum states the same lease ({stated}), and the coordinator sent no certificate"
         contradicted = self._quorum.is_qualified(self.answered)
+        message = f"no quorum of custodians gave {self.WHAT}: " + (by_custodian(details) or missing_words)
+        # The data's epoch can need other custodians than the job's. Then no one has lied.
+        if contradicted and missing and not self.blamed and self.parts is not None and self.parts.missing:
+            contradicted, message = False, f"{missing_words}: {by_custodian(details)}"
+            details["check"] = PARTS_CHECK
         kind = RefusedError if contradicted else UnavailableError
         return kind(
             Reason.BLAME if contradicted else Reason.NO_QUORUM,
-            f"no quorum of custodians gave {self.WHAT}: " + (by_custodian(details) or missing_words),
+            message,
             expected=self._quorum.words(),
             actual=f"answers of {', '.join(sorted(self.answered)) or 'no custodian'}: {missing_words}",
             next_step=step,

@@ -17,7 +17,7 @@ from keyquorum_core.ceremony.make import EpochCertificate, Seed, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import MOVES, State, Step
 from keyquorum_core.changes.cancellations import COMPLETED, ceremony_topic
-from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import Span, key_topic
 from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign_to_get_back
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
@@ -193,12 +193,6 @@ class CeremonySeat:
     def is_completed(self, ceremony_id: str) -> bool:
         """Whether the ledger has the outcome of a ceremony with this id."""
         return any(each.means == COMPLETED for each in self.changes.restricting(ceremony_topic(ceremony_id)))
-
-    def require_not_erased(self, key_id: str, epoch: int) -> None:
-        """Raise ``KEY_STATE`` if the ledger has the epoch's erasure."""
-        # A repair or a late certificate could bring a destroyed epoch back.
-        if any(each.means == ERASED for each in self.changes.restricting(epoch_topic(key_id, epoch))):
-            raise StateError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} was destroyed", actual="destroyed")
 
     async def seeds(self, row: EpochRow | CeremonyRow) -> dict[int, Seed]:
         """The seeds of an epoch or a ceremony. They are read in pieces, so that releases can run in between."""

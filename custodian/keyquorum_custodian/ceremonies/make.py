@@ -355,7 +355,7 @@ class Making:
         epoch = EpochRow(row.key_id, row.epoch, row.ceremony_id, envelope, state, followed)
         held = await seat.work(hold, found, epoch, seeds, seat.me)
         # A coordinator could hold a certificate back until the epoch is destroyed.
-        seat.require_not_erased(row.key_id, row.epoch)
+        seat.changes.require_not_erased(row.key_id, row.epoch)
         newest = max(row.epoch, seat.newest_number(row.key_id))
         # Abandoned seeds are destroyed in a token at once, so their rows must not come back.
         with store.transaction(durable=durable or store.token_seeds is not None):

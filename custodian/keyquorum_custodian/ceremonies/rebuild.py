@@ -79,7 +79,7 @@ class Rebuilding:
         # Its author could show a real key as a canary to those who sign and approve it.
         _require_in_plan("policy", expected=plan.policy, actual=certificate.plan.policy)
         row = seat.keystore.epoch(plan.key_id, plan.epoch)
-        seat.require_not_erased(plan.key_id, plan.epoch)
+        seat.changes.require_not_erased(plan.key_id, plan.epoch)
         # A quorum of an earlier roster could invent an epoch.
         if not self._is_older_than_ledger(certificate):
             seat.require_decided(certificate)
@@ -387,7 +387,7 @@ class Rebuilding:
         epoch = EpochRow(plan.key_id, plan.epoch, plan.ceremony_id, compact(envelope, MAX_CERTIFICATE), state, followed)
         held = await seat.work(hold, found, epoch, dict(sorted(seeds.items())), seat.me)
         # The epoch could have been destroyed while the gifts were opened.
-        seat.require_not_erased(plan.key_id, plan.epoch)
+        seat.changes.require_not_erased(plan.key_id, plan.epoch)
         newest = max(plan.epoch, seat.newest_number(plan.key_id))
         unfinished, namesake = [*store.ceremonies_of(plan.key_id, plan.epoch)], store.ceremony(plan.ceremony_id)
         # The coordinator could have begun another ceremony with the epoch's id, so that its seeds are in the way.

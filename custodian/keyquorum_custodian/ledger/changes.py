@@ -15,7 +15,7 @@ from typing import Final
 
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.decided import Decided
-from keyquorum_core.changes.epochs import CATALOGUE
+from keyquorum_core.changes.epochs import CATALOGUE, ERASED, Span, epoch_topic, key_topic
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.rules import NO_HISTORY, judge, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce
@@ -216,6 +216,22 @@ class Changes:
         """All that the topic has meant in the first ``size`` leaves."""
         query = "SELECT means FROM change_topics WHERE log = ? AND tag = ? AND leaf_index < ?"
         return [str(means) for (means,) in self._keystore.select(query, self._log, topic.tag, size)]
+
+    def certificate_of(self, key_id: str, epoch: int) -> InForce | None:
+        """The decided certificate of this epoch. An epoch from before the ledger decided does not have one."""
+        topic = key_topic(key_id)
+        if (newest := self.decided(topic)) is None:
+            return None
+        query = "SELECT leaf_index FROM change_topics WHERE log = ? AND tag = ? AND means = ? AND leaf_index <= ?"
+        means = str(Span(Span.parse(newest.means).first, epoch))
+        rows = self._keystore.select(query, self._log, topic.tag, means, newest.index)
+        return self.at(topic.tag, number(rows[0][0]) + 1) if rows else None
+
+    def require_not_erased(self, key_id: str, epoch: int) -> None:
+        """Raise ``KEY_STATE`` if the ledger has the epoch's erasure."""
+        # A repair or a late certificate could bring a destroyed epoch back.
+        if any(each.means == ERASED for each in self.restricting(epoch_topic(key_id, epoch))):
+            raise StateError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} was destroyed", actual="destroyed")
 
     def certificate_count(self) -> int:
         """The number of epochs that this log has, erased ones included."""

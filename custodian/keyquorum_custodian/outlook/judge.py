@@ -168,7 +168,7 @@ class Judge:
     def _grant(self, stored: Stored, header: DataSetHeader, grant: Grant) -> _End:
         """A job of the grantee that keeps within the grant, or the grantee itself if it may decrypt."""
         gate, about = self._node.gate, header.description
-        gate.require_data(stored.data, gate.require_asker(grant.to, grant.to_identity, header.key_id, header.epoch))
+        gate.require_data(stored.data, gate.require_grantee(header, grant))
         self._require_runs(grant)
         role = WORKER if grant.fixes_modes or grant.outputs else None if grant.decrypt else self._workers.role_of_jobs
         way = self._at_home_or_in_a_job if grant.decrypt else self._for_job

@@ -19,10 +19,10 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import DATA_PURPOSE, Manifest
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
-from keyquorum_custodian.keys.epochs import Epochs
+from keyquorum_custodian.keys.data_epochs import DataEpochs
+from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.keys.from_token import Computed
 from keyquorum_custodian.keys.sealing_keys import open_parts
-from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.control import Control
 
@@ -134,10 +134,9 @@ def _require(reason: Reason, what: str, *, expected: object, actual: object) -> 
 class DataSets:
     """Checks and opens data sets for one gate. Use it from one thread only."""
 
-    def __init__(self, control: Control, epochs: Epochs, restore_state: RestoreState, rights: Rights) -> None:
+    def __init__(self, control: Control, epochs: DataEpochs, rights: Rights) -> None:
         self._control = control
         self._epochs = epochs
-        self._restore_state = restore_state
         self._rights = rights
         self._read: Cache[bytes, Data] = Cache(_KEPT)
 
@@ -178,7 +177,7 @@ class DataSets:
                 raise RefusedError(Reason.GRANT, message, next_step=step)
 
     def _require_inherited(self, header: DataSetHeader, user: PublicIdentity) -> None:
-        about, epoch = header.description, self._epochs.active(header.key_id, header.epoch)
+        about, epoch = header.description, self._epochs.in_use(header)
         self._control.require_inherited(about.owner, about.owner_identity, user, epoch)
 
     def check(self, data: Data, revocations: Revocations, now: int) -> None:
@@ -190,10 +189,8 @@ class DataSets:
             if about.layout != "job" and not self._control.may_seal(about.owner, about.owner_identity, header.signer):
                 # Anyone can sign a header in a team's name, and so give its members false data.
                 self._rights.require_sealer(header)
-            # A restored custodian could open data whose epoch the others have destroyed.
-            self._restore_state.require_served(header.key_id, header.epoch)
             # The data's epoch can differ from the job's. It must not be opened while it is being destroyed.
-            self._epochs.active(header.key_id, header.epoch)  # check
+            self._epochs.in_use(header)  # check
             if grant is not None:
                 signer = grant.signer or about.owner_identity
                 # Anyone can sign a grant in its own name, and an heir could grant what it may not open.
@@ -214,7 +211,6 @@ class DataSets:
         """This custodian's parts, to append to its share. SECRET. Raises ``UNSEAL`` and :class:`TokenNeeded`."""
         if not data.sets:
             return b""
-        parts = [
-            open_parts(self._epochs.active(header.key_id, header.epoch), header, computed) for header, _ in data.sets
-        ]
+        epochs = ((self._epochs.in_use(header), header) for header, _ in data.sets)
+        parts = [open_parts(each, header, computed) if isinstance(each, HeldEpoch) else {} for each, header in epochs]
         return encode_parts(data.digest, parts)

@@ -28,6 +28,7 @@ from keyquorum_core.changes.approvals import Asker
 from keyquorum_core.changes.delegations import Delegation
 from keyquorum_core.crypto.hpke import seal, suite_of
 from keyquorum_core.crypto.signing import MAX_ENVELOPE, PublicIdentity
+from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.derivation import encode_contributions
@@ -53,6 +54,7 @@ from keyquorum_core.release.slots import encode_columns
 from keyquorum_core.revocations import Revocations
 from keyquorum_core.times import moment
 from keyquorum_custodian.canary import Canary, Falsify
+from keyquorum_custodian.keys.data_epochs import DataEpochs
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keys.from_token import Computed, columns
 from keyquorum_custodian.keys.from_token import contributions as contributions_of
@@ -76,7 +78,7 @@ from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.release.services import check_service, require_in_force
 from keyquorum_custodian.release.slots import check_slots
 from keyquorum_custodian.release.windows import Windows
-from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.trust.control import Control, Epoch
 from keyquorum_custodian.trust.name_keys import NameKeys
 from keyquorum_custodian.trust.owners import Owners
 
@@ -218,7 +220,8 @@ class Gate:
         self.revoked_grants = RevokedGrants(keystore, control, int(clock()))
         self.runs = reader.runs
         self._rights = Rights(reader.changes, self.revoked_grants)
-        self._data_sets = DataSets(control, epochs, restore_state, self._rights)
+        self._data_epochs = DataEpochs(custodian_id, epochs, restore_state, reader.changes)
+        self._data_sets = DataSets(control, self._data_epochs, self._rights)
 
     def release(self, request: ReleaseRequest) -> Answer:
         """Check a request and return this custodian's share, sealed to the recipient and signed.
@@ -312,13 +315,26 @@ class Gate:
     def require_asker(self, owner: str, fingerprint: str, key_id: str, epoch: int) -> PublicIdentity:
         """Raise the error that this owner would get for this epoch now, or return the identity that has its name.
         Without ``fingerprint``, any identity fits."""
+        known = self._require_standing_of(owner, fingerprint)
+        self._served(owner, key_id, epoch)
+        self._quota.check(owner, int(self._clock()))
+        return known
+
+    def require_grantee(self, header: DataSetHeader, grant: Grant) -> PublicIdentity:
+        """As :meth:`require_asker`. A job has its own epoch, so this custodian need not hold that of its data."""
+        if grant.decrypt:
+            return self.require_asker(grant.to, grant.to_identity, header.key_id, header.epoch)
+        known = self._require_standing_of(grant.to, grant.to_identity)
+        self._require_kind_of_key(grant.to, self._data_epochs.in_use(header))
+        self._quota.check(grant.to, int(self._clock()))
+        return known
+
+    def _require_standing_of(self, owner: str, fingerprint: str) -> PublicIdentity:
         known = self._control.identity(owner)
         if fingerprint not in ("", known.fingerprint):
             step = "The data's owner grants it again, with `keyquorum grant create`."
             raise RefusedError(Reason.GRANT, f"it is for an earlier identity of {owner}", next_step=step)
         self._withdrawn.current().require_standing("owner", known.fingerprint)
-        self._served(owner, key_id, epoch)
-        self._quota.check(owner, int(self._clock()))
         return known
 
     def over_quota(self) -> list[str]:
@@ -452,10 +468,14 @@ class Gate:
         # A restored custodian could serve an epoch that the others have destroyed.
         self._restore_state.require_served(key_id, number)
         epoch = self._epochs.active(key_id, number)
+        # The drills' owner could use a real key, and a real owner one with injected faults.
+        self._require_kind_of_key(owner, epoch)
+        return epoch
+
+    def _require_kind_of_key(self, owner: str, epoch: Epoch) -> None:
         # The coordinator holds the key of the drills' owner. It must not reach real keys with it.
         if self._owners.for_drills(owner) is not epoch.policy.canary:
             raise _not_for_drills(owner, epoch)
-        return epoch
 
     def _check_ledger(self, case: _Case) -> None:
         """The ledger contains exactly this leaf. Its tree extends every tree that this custodian has accepted, and a
@@ -727,7 +747,7 @@ def _is_service(signed: Manifest | KeyRequest) -> bool:
     return isinstance(signed, Manifest) and signed.options.service is not None
 
 
-def _not_for_drills(owner: str, epoch: HeldEpoch) -> RefusedError:
+def _not_for_drills(owner: str, epoch: Epoch) -> RefusedError:
     canary = epoch.policy.canary
     return RefusedError(
         Reason.CANARY,

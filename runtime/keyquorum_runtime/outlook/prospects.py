@@ -297,7 +297,7 @@ class Outlooks:
             (admits(name), tuple(each.get(encoded, no)[1] for each, no in zip(saying, unnamed, strict=True)))
             for name, encoded in named.items()
         ) or {(_NO_OBSTACLE, (_NO_CLASSIFICATION,) * len(ids)): None}
-        some_job = any(combine("classification", "", (), None, False, *way).state == "works" for way in ways)
+        some_job = any(combine("classification", "", (), 0, None, False, *way).state == "works" for way in ways)
         for encoded, subject in self._subjects(given, active):
             kind, key_id = subject.kind, subject.key_id
             defaults = unnamed if kind == "classification" else silent
@@ -306,7 +306,7 @@ class Outlooks:
             # A job under a grant uses the newest epoch, and must also open the data's.
             newest = active.get(key_id, 0) if kind in ("key", "grant") and not needs.decrypts else None
             epochs = tuple(sorted({*epochs, newest})) if newest else epochs
-            about = kind, key_id, epochs, newest, needs.counts_runs
+            about = kind, key_id, epochs, newest or subject.epoch, newest, needs.counts_runs
             if kind == "key":
                 result = _best([combine(*about, admitted, both(verdicts, way)) for admitted, way in ways])
             elif kind == "classification":
@@ -452,34 +452,45 @@ class _Combination:
         kind: str,
         key_id: str,
         epochs: tuple[int, ...],
+        asked: int,
         newest: int | None,
         counts_runs: bool,
         admitted: Verdict,
         verdicts: tuple[Verdict, ...],
     ) -> _Result:
-        """``newest`` is the active epoch, or 0, if the subject needs new jobs. ``admitted`` is the coordinator's
-        verdict on its classification. ``verdicts`` are in the rule's order."""
+        """``asked`` is the epoch that a request names. ``newest`` is the active epoch, or 0, if the subject needs new
+        jobs. ``admitted`` is the coordinator's verdict on its classification. ``verdicts`` are in the rule's order."""
         found = ((each, self._given.epochs.get((key_id, each))) for each in epochs)
         held = tuple((epoch, each.quorum, tuple(each.lacking.items())) for epoch, each in found if each is not None)
         obstacle = self._obstacle(kind, key_id, newest, counts_runs=counts_runs, unheld=len(held) < len(epochs))
-        return self._judged(kind, held, counts_runs, obstacle if obstacle.refusal else admitted, verdicts)
+        return self._judged(kind, held, asked, counts_runs, obstacle if obstacle.refusal else admitted, verdicts)
 
     def _judge(
-        self, kind: str, held: tuple[_Held, ...], counts_runs: bool, obstacle: Verdict, verdicts: tuple[Verdict, ...]
+        self,
+        kind: str,
+        held: tuple[_Held, ...],
+        asked: int,
+        counts_runs: bool,
+        obstacle: Verdict,
+        verdicts: tuple[Verdict, ...],
     ) -> _Result:
         said = dict(zip(self._quorum.ids, verdicts, strict=True))
         for epoch, rule, lacking in held:
             for name in [name for name, each in said.items() if not each.refusal]:
                 # Only the custodians of the epoch that the request names are asked, and can open its other epochs.
-                why = dict(lacking).get(name, "") if name in rule.ids else f"it is not in epoch {epoch}"
-                if why:
-                    said[name] = Verdict(why, "" if name in rule.ids else _AGAIN.get(kind, ""))
+                if name not in rule.ids and epoch == asked:
+                    said[name] = Verdict(f"it is not in epoch {epoch}", _AGAIN.get(kind, ""))
+                elif name in rule.ids and (why := dict(lacking).get(name)):
+                    said[name] = Verdict(why)
         rules = [rule for _, rule, _ in held] or [self._quorum]
         serving = tuple(name for name, each in said.items() if not each.refusal)
         refusals = {name: each.refusal for name, each in said.items() if each.refusal}
         steps = Counter(each.next_step for each in said.values() if each.refusal and each.next_step)
         cause, next_step = by_custodian(refusals), max(steps, key=steps.__getitem__, default="")
         state = self._state(said, rules)
+        if state == "fails" and not refusals:
+            cause = "too few custodians of its data's epoch are left in the roster"
+            next_step = "See docs/concepts/data-loss.md."
         if obstacle.refusal and state in ("works", "unknown"):
             state, cause, next_step = "fails", obstacle.refusal, obstacle.next_step
         # The coordinator could show a revocation to this quorum only in a fork.

@@ -84,14 +84,14 @@ def give_policy(scene, more="", version=50):
         node.bulletins.accept(sign_bulletin(made, [committee.operator.identity]))
 
 
-async def grow(scene):
-    """From "2 of 3" to "3 of 5". key-1 gets epoch 2 under the new rule."""
+async def grow(scene, epoch=2):
+    """From "2 of 3" to "3 of 5". key-1 gets this epoch under the new rule."""
     await scene.running.server.changes.take_offers(decide=True)
     await next_roster(scene, add=("jp-1", "JP"), rule={"at_least": 3})
     await next_roster(scene, add=("de-1", "DE"))
     give_policy(scene)
     async with connect(scene) as client:
-        assert (await approved(scene, client.key_rotate("key-1", renew=True))).epoch == 2
+        assert (await approved(scene, client.key_rotate("key-1", renew=True))).epoch == epoch
     assert not scene.committee.quorum.is_qualified(LIARS)
 
 

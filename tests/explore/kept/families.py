@@ -289,7 +289,7 @@ def _erasures() -> Family:
         "notice": Act(owned(owners.Notice(**OF_ALICE, notice=notice))),
         "erase": Act(word(ERASURE, erasure, *EVERYONE), "repair"),
     }
-    return Family((), acts, {"repair": lambda at: CeremonySeat.require_not_erased(at, "demo", 1)}, "repair")
+    return Family((), acts, {"repair": lambda at: at.changes.require_not_erased("demo", 1)}, "repair")
 
 
 def _control(at) -> Control:

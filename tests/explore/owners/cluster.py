@@ -72,8 +72,7 @@ class Cluster:
         self.withheld, self.withholds = [], lambda: False
         owners = Stub(identity=lambda name: public(self.files[name]))
         self.control, self.rights = Control(owners, self.changes), families._rights(self.at)
-        served = Stub(active=lambda *_: _EPOCH, require_served=lambda *_: None)
-        self.data_sets = DataSets(self.control, served, served, self.rights)
+        self.data_sets = DataSets(self.control, Stub(in_use=lambda _: _EPOCH), self.rights)
         self.add(families.roster())
 
     def add(self, content: bytes) -> bool:

@@ -17,7 +17,7 @@ from keyquorum_core.ceremony.states import State
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.ranks import AGREEMENT_CHECK
 from keyquorum_core.quorum import Quorum
-from keyquorum_core.release.answers import by_custodian, in_words
+from keyquorum_core.release.answers import PARTS_CHECK, by_custodian, in_words
 from keyquorum_core.release.clocks import EVIDENCE_SECONDS, compared
 from keyquorum_core.times import moment, read_moment
 
@@ -193,7 +193,7 @@ def _of_refusal(refusal: KeyquorumError, valid: bool) -> Cause:
 def _of_report(error: KeyquorumError, valid: bool, reachable: bool) -> Cause:
     if error.reason in (Reason.EXPIRED, Reason.NOT_YET_VALID):
         return Cause.WORKER if valid else Cause.JOB  # the worker's clock is wrong, or its roster is too old
-    if error.details.get("check") == AGREEMENT_CHECK:
+    if error.details.get("check") in (AGREEMENT_CHECK, PARTS_CHECK):
         return Cause.CLUSTER  # one lying custodian can cause that, and could have every worker paused in turn
     if error.reason is Reason.NO_QUORUM:
         return Cause.WORKER if reachable else Cause.CLUSTER  # it got the custodians' nonces and could not use them
