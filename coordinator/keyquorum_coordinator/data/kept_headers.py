@@ -4,9 +4,11 @@ Only the custodians of its own epoch answer an agent or a worker. They may be no
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import cache
+from typing import Final
 
-from sqlalchemy import delete, select
+from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.data_tables import DataSetRow
@@ -18,11 +20,15 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import peek_request
 
-__all__ = ["find", "forget_ended", "keep"]
+__all__ = ["erasures", "find", "forget_ended", "keep"]
+
+# After the others have erased, a liar can withhold its receipt or have the ceremony abandoned.
+_CONSENTED: Final = (CeremonyRow.kind == "destroy") & (CeremonyRow.present != "")
 
 
 def keep(data: DataSetRow, new_epoch: int, unfinished: tuple[str, ...], session: Session) -> None:
-    """Keep the present header for the services of its epoch. If the rule changes, keep it for that rule's jobs too.
+    """Keep the present header for the services of its epoch. If the rule changes, also keep it for that rule's other
+    services and its jobs.
 
     ``unfinished`` are the states of jobs that count."""
 
@@ -32,11 +38,15 @@ def keep(data: DataSetRow, new_epoch: int, unfinished: tuple[str, ...], session:
         return peek_certificate(certificate).plan.quorum if certificate else None
 
     open_jobs = JobRow.key_id == data.key_id, JobRow.state.in_(unfinished)
-    epochs = session.scalars(select(JobRow.epoch).where(*open_jobs).distinct()).all()
-    alike = [each for each in epochs if rule_of(each) == rule_of(data.epoch) != rule_of(new_epoch)]
+    running = ServiceRow.key_id == data.key_id, ~ServiceRow.revoked
+    epochs = session.scalars(select(JobRow.epoch).where(*open_jobs).union(select(ServiceRow.epoch).where(*running)))
+    alike = [each for each in epochs.all() if rule_of(each) == rule_of(data.epoch) != rule_of(new_epoch)]
     jobs = select(JobRow.job_id, JobRow.manifest).where(*open_jobs, JobRow.epoch.in_(alike))
-    services = select(ServiceRow.service_id, ServiceRow.manifest).filter_by(key_id=data.key_id, epoch=data.epoch)
-    candidates = session.execute(services.filter_by(revoked=False).union_all(jobs))
+    # A header of the service's own epoch lasts as long as the service, so no other one replaces it.
+    has_none = ServiceRow.service_id.not_in(select(ServiceHeaderRow.service_id).filter_by(digest=data.digest))
+    wants = (ServiceRow.epoch == data.epoch) | (ServiceRow.epoch.in_(alike) & has_none)
+    services = select(ServiceRow.service_id, ServiceRow.manifest).where(*running, wants)
+    candidates = session.execute(services.union_all(jobs))
     for user in [user for user, manifest in candidates if _names(manifest, data.digest)]:
         session.merge(ServiceHeaderRow(service_id=user, digest=data.digest, header=data.header))
 
@@ -54,8 +64,8 @@ def find(manifest: Manifest, digest: str, session: Session) -> bytes | None:
     else:
         kept = kept.join(ServiceRow, ServiceRow.service_id == ServiceHeaderRow.service_id)
     found = session.scalar(kept.filter_by(key_id=manifest.key_id, epoch=manifest.epoch).limit(1))
-    if found is None or manifest.options.service is not None:
-        return found
+    if found is None:
+        return None
     epoch = DataSetHeader.open(found).epoch
     if epoch != manifest.epoch and _may_be_erased(manifest.key_id, epoch, session):
         return None
@@ -65,10 +75,18 @@ def find(manifest: Manifest, digest: str, session: Session) -> bytes | None:
 def _may_be_erased(key_id: str, epoch: int, session: Session) -> bool:
     if session.scalar(select(KeyRow.state).filter_by(key_id=key_id, epoch=epoch)) == "destroyed":
         return True
-    # After the others have erased, a liar can withhold its receipt or have the ceremony abandoned.
-    erasures = select(CeremonyRow.number).filter_by(kind="destroy", key_id=key_id, epoch=epoch)
-    all_consented = CeremonyRow.present != ""
-    return session.scalar(erasures.where(all_consented).limit(1)) is not None
+    ceremonies = select(CeremonyRow.number).filter_by(key_id=key_id, epoch=epoch)
+    return session.scalar(ceremonies.where(_CONSENTED).limit(1)) is not None
+
+
+def erasures(session: Session) -> Counter[str]:
+    """For each key, a number that rises whenever :func:`find` may begin to leave out one of its headers."""
+    destroyed = select(KeyRow.key_id, func.count()).filter_by(state="destroyed").group_by(KeyRow.key_id)
+    consented = select(CeremonyRow.key_id, func.count()).where(_CONSENTED).group_by(CeremonyRow.key_id)
+    found = Counter[str]()
+    for key_id, count in session.execute(destroyed.union_all(consented)):
+        found[key_id] += count
+    return found
 
 
 async def forget_ended(database: Database, unfinished: tuple[str, ...]) -> None:

@@ -13,13 +13,14 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_gpu_worker.worker import Worker
 from tests.adversarial.callers.test_runs_during_a_restart import scratch
+from tests.adversarial.coordinator.test_service_updates import TERMS, folder
 from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
 from tests.adversarial.promises.test_real_epochs import agents_config
 from tests.adversarial.reports.test_earlier_quorums import approved, push
 from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
 from tests.support.client_world import job_folder
 
-__all__ = ["older", "scene", "scratch", "with_bob"]
+__all__ = ["folder", "older", "scene", "scratch", "with_bob"]
 
 
 @pytest.fixture(autouse=True)
@@ -131,3 +132,21 @@ async def test_an_erasure_without_one_receipt_ends_no_job(scene, tmp_path, scrat
             await approved(scene, alice.key_destroy("key-1", 1))
     end = await attempt(scene, job, tmp_path / "w1", scratch)
     assert end.outcome == "completed", end.reason
+
+
+async def test_a_service_keeps_the_header_of_another_epoch_until_its_erasure(scene, tmp_path, folder):
+    async def needs():
+        (service,) = (each for each in (await alice.status()).prospects if each.kind == "service")
+        return service.epochs
+
+    (folder / "service.toml").write_text('data = ["d"]\n' + (folder / "service.toml").read_text())
+    async with connect(scene) as alice:
+        await push(scene, alice, tmp_path)
+        await approved(scene, alice.key_rotate("key-1"))
+        await alice.service_create(folder, **TERMS)
+    await change_rule(scene, 3)
+    async with connect(scene) as alice:
+        await alice.data_rewrap("d")
+        assert await needs() == (1, 2)
+        await approved(scene, alice.key_destroy("key-1", 1))
+        assert await needs() == (2, 3)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,6 +14,7 @@ from typing import Final
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.jobs.releasing.grants import Grants
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
@@ -64,6 +66,7 @@ class Subjects:
         for at in range(0, len(new), _BATCH):
             known |= await self._database.read(partial(_data_of, new[at : at + _BATCH]))
         self._data_of = known
+        erasures = await self._database.read(kept_headers.erasures) if any(known.values()) else Counter[str]()
         stored = {row[1]: row for row in rows if row[0] == "data"}
         granted: dict[tuple[str, str], list[str]] = {}
         for row in (row for row in rows if row[0] == "grant"):
@@ -74,7 +77,8 @@ class Subjects:
             """A text that changes with the headers and grants that a service gets. Its own data needs no grant."""
             foreign = [each for each in digests if each in stored and stored[each][2] != owner]
             found = [stored.get(each) for each in digests], [granted.get((each, owner)) for each in foreign]
-            return hashlib.sha256(repr(found).encode()).hexdigest()
+            erased = [erasures[stored[each][5]] for each in digests if each in stored]
+            return hashlib.sha256(repr((found, erased)).encode()).hexdigest()
 
         keys = [(row, inputs(row[2], known[row[1]]) if row[0] == "service" else "") for row in rows[:MAX_SUBJECTS]]
         self._listed = {key: self._listed.get(key) or _listed(*key) for key in keys}
