@@ -103,6 +103,10 @@ class CollateralService(CollateralServicer):
                 session.execute(delete(Row).where(Row.seen_at.between(1, now - _KEPT)))
             row = session.get(Row, bundle.audience) or Row(audience=bundle.audience, appointment=0, version=0)
             bundle.check_replaces(row.audience, (row.appointment, row.version))
+            # A replaced signer could stop the workers that lack its successor's bundle, and fill the database.
+            if request.envelope != row.envelope:
+                newest = session.scalar(select(Row.appointment).filter_by(audience=CUSTODIANS)) or 0
+                bundle.check_replaces(row.audience, (newest, 0))
             (row.appointment, row.version), row.envelope = bundle.rank, request.envelope
             session.add(row)
 

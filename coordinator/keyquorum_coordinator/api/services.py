@@ -175,9 +175,7 @@ class KeysService(rpc.KeysServicer):
 
     async def RunCeremony(self, request: pb.RunCeremonyRequest, context: Context) -> AsyncIterator[pb.CeremonyEvent]:
         question = Question(request.nonce, history=request.history) if request.nonce else None
-        run = self._job_requests.ceremonies.run(
-            request.plan, question, brief=request.brief, silent=request.silent, spares_jobs=True
-        )
+        run = self._job_requests.ceremonies.run(request.plan, question, brief=request.brief, silent=request.silent)
         async with aclosing(run) as steps:
             async for progress in steps:
                 yield ceremony_event(progress)

@@ -24,12 +24,14 @@ from keyquorum_coordinator.ceremonies.make import Making
 from keyquorum_coordinator.ceremonies.rebuild import Rebuilding
 from keyquorum_coordinator.ceremonies.takeover import Takeover
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, JobRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_coordinator.storage.rosters import keep_roster, later_digests
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import PLAN_TYPE, SHORT_PLAN, CeremonyPlan, OrderedPlan, check_plan, open_plan
 from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
 from keyquorum_core.changes.statement import Question
@@ -226,19 +228,13 @@ class Ceremonies:
         return await self._database.read(lambda session: _records(session, key_id, running, before, limit))
 
     async def run(
-        self,
-        plan_envelope: bytes,
-        question: Question | None = None,
-        *,
-        brief: bool = False,
-        silent: bool = False,
-        spares_jobs: bool = False,
+        self, plan_envelope: bytes, question: Question | None = None, *, brief: bool = False, silent: bool = False
     ) -> AsyncGenerator[CeremonyProgress]:
         """Start, resume or join the ceremony of a plan, and follow it to its end.
 
         Raises the error that stopped it, with custodian, step and cause. An invalid plan is refused before custodians
-        are asked. If the key's policy orders the plan, custodians check that it is due. With ``spares_jobs``, such a
-        plan erases no epoch of an unfinished job (``KEY_STATE``).
+        are asked. If the key's policy orders the plan, custodians check that it is due. Such a plan erases no epoch
+        of an unfinished job, a stored data set or a service (``KEY_STATE``).
 
         If this call starts the ceremony, custodians answer ``question`` when they have activated a new epoch. ``brief``
         leaves out the reports about single custodians that another report follows at once, and ``silent`` all that only
@@ -249,11 +245,9 @@ class Ceremonies:
         plan = ordered.plan
         run = self._runs.get(plan.ceremony_id)
         if run is None:
-            # Custodians know no jobs, and a thief of an operator's TLS key can send a plan without signatures.
-            is_scheduled_erasure = plan.kind is Kind.DESTROY and not ordered.signers
-            if spares_jobs and is_scheduled_erasure and await self.has_jobs(plan.key_id, plan.epoch):
-                message = f"unfinished jobs still need epoch {plan.epoch} of key {plan.key_id}"
-                raise StateError(Reason.KEY_STATE, message, next_step="Wait for them, or use `keyquorum key destroy`.")
+            # A thief of an operator's TLS key can send a plan without signatures.
+            if plan.kind is Kind.DESTROY and not ordered.signers:
+                await self._require_unused(plan.key_id, plan.epoch)
             # An erasure waits for every custodian and cannot be cancelled, so a silent one could take all places.
             erasing = sum(each.is_erasing for each in self._runs.values())
             if self.running - erasing >= _MAX_RUNNING:
@@ -273,6 +267,22 @@ class Ceremonies:
                 continue
             if not (brief and progress.custodian) or await run.stays_last(progress, _NOTICEABLE):
                 yield progress
+
+    async def _require_unused(self, key_id: str, epoch: int) -> None:
+        """Custodians know no jobs, and no data set or service whose registration is missing."""
+        is_stored = await self._database.read(partial(catalogue.needs_epoch, key_id, epoch))
+        if not is_stored and not await self.has_jobs(key_id, epoch):
+            return
+        # An owner could fail every drill by naming the canary. The plan's own policy is only the caller's word.
+        certificate = await asyncio.to_thread(peek_certificate, await self.certificate(key_id, epoch))
+        if certificate.plan.policy.canary:
+            return
+        users = "stored data sets or services" if is_stored else "unfinished jobs"
+        raise StateError(
+            Reason.KEY_STATE,
+            f"{users} still need epoch {epoch} of key {key_id}",
+            next_step="Wait until they have ended or moved to a later epoch, or use `keyquorum key destroy`.",
+        )
 
     async def has_jobs(self, key_id: str, epoch: int) -> bool:
         """Whether a job of this epoch has not ended."""

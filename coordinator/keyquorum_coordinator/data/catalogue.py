@@ -25,6 +25,7 @@ __all__ = [
     "layout_of",
     "mark",
     "named",
+    "needs_epoch",
     "page",
     "services_under_epochs",
     "under_epochs",
@@ -42,8 +43,8 @@ def announce(
     session: Session,
     *,
     replaces: bool = False,
-    may_replace: bool = True,
-    unfinished: tuple[str, ...] = (),
+    may_replace: bool,
+    unfinished: tuple[str, ...],
 ) -> pb.StoredDataSet:
     """Enter a data set, or replace its header by one of a later epoch. ``quota`` is in bytes for each owner.
     With ``replaces``, the header can have the same epoch. ``unfinished`` is as for :func:`kept_headers.keep`.
@@ -172,6 +173,13 @@ def unname(digest: str, session: Session) -> None:
 def forget(digest: str, session: Session) -> None:
     session.execute(delete(DataSetRow).filter_by(digest=digest))
     session.execute(delete(ServiceHeaderRow).filter_by(digest=digest))
+
+
+def needs_epoch(key_id: str, epoch: int, session: Session) -> bool:
+    """Whether a data set is under this epoch, or a service that is not revoked."""
+    data_sets = select(DataSetRow.name).filter_by(key_id=key_id, epoch=epoch)
+    services = select(ServiceRow.name).filter_by(key_id=key_id, epoch=epoch, revoked=False)
+    return session.scalar(data_sets.union_all(services).limit(1)) is not None
 
 
 def under_epochs(key_id: str, session: Session) -> list[tuple[str, int, str, str]]:

@@ -193,6 +193,7 @@ class Drills:
         run = self._run
         if run is None or run.task is None or (drill_id and run.order.drill_id != drill_id):
             return False
+        await asyncio.sleep(0)  # a task that is cancelled before its first step would count as running for good
         run.stop()
         await asyncio.wait([run.task])
         return True

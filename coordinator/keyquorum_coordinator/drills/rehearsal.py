@@ -106,6 +106,7 @@ class Rehearsal:
         self._mark = 0
         self._missed: list[str] = []
         self._undos: list[Callable[[], Awaitable[str]]] = []
+        self._undo_lock = asyncio.Lock()
 
     # -- clock and timeline -------------------------------------------------------------------------------------------
 
@@ -354,6 +355,10 @@ class Rehearsal:
 
     async def undo(self) -> None:
         """End all faults, and take each step from :meth:`undoing` once. Failed steps are repeated at the next call."""
+        async with self._undo_lock:  # after a cancellation, an earlier call can still be running
+            await self._undo()
+
+    async def _undo(self) -> None:
         for step in list(self._undos):
             try:
                 self.say("undo", await step())

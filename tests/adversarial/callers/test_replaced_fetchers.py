@@ -1,0 +1,27 @@
+"""A replaced signer of collateral still has its TLS key, and an appointment that is in date."""
+
+from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import Reason
+from keyquorum_protos.v1 import collateral_pb2 as pb
+from tests.adversarial.promises.test_keys_as_stated import fails, older, scene
+from tests.support.vendors.vendor_services import appoint
+
+__all__ = ["older", "scene"]
+
+
+async def test_it_stores_no_new_bundle_for_any_worker(scene):
+    now, operators = int(scene.committee.clock()), [each.identity for each in scene.committee.operators]
+
+    def bundle(audience, appointment):
+        signer = Identity.generate()
+        appointed = appoint(signer, operators, now, version=appointment)
+        return pb.CollateralBundle(envelope=sign_bundle(audience, {}, appointed, signer, version=now, now=now))
+
+    publish, stored = scene.running.server.collateral.Publish, bundle("worker:old", 1)
+    await publish(stored, None)
+    await publish(bundle(CUSTODIANS, 2), None)
+    await publish(stored, None)
+    for audience in ("worker:old", "worker:new"):
+        await fails(Reason.ROLLBACK, publish(bundle(audience, 1), None))
+        await publish(bundle(audience, 2), None)
