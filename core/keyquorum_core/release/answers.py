@@ -407,9 +407,15 @@ class Answers:
         contradicted = self._quorum.is_qualified(self.answered)
         message = f"no quorum of custodians gave {self.WHAT}: " + (by_custodian(details) or missing_words)
         # The data's epoch can need other custodians than the job's. Then no one has lied.
-        if contradicted and missing and not self.blamed and self.parts is not None and self.parts.missing:
-            contradicted, message = False, f"{missing_words}: {by_custodian(details)}"
-            details["check"] = PARTS_CHECK
+        if contradicted and not self.blamed and self.parts is not None and self.parts.missing:
+            if missing:
+                contradicted, message = False, f"{missing_words}: {by_custodian(details)}"
+                details["check"] = PARTS_CHECK
+            else:
+                step = (
+                    "All custodians have answered. Check with `keyquorum cluster status` whether they include a quorum"
+                    " of the data's epoch. If so, the header is faulty, or custodians withhold parts."
+                )
         kind = RefusedError if contradicted else UnavailableError
         return kind(
             Reason.BLAME if contradicted else Reason.NO_QUORUM,

@@ -1,17 +1,21 @@
 """A job's data is older than some of the job's custodians (G6)."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
 
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_custodian.keys.data_epochs import DataEpochs
 from keyquorum_custodian.trust.owners import add_owner
+from keyquorum_gpu_worker.agent.leasing import Leasing
 from tests.adversarial.callers.test_runs_during_a_restart import scratch
 from tests.adversarial.callers.test_runs_under_two_rules import attempt, granted, impatient, submit
 from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.reports.test_earlier_quorums import approved, grow
+from tests.adversarial.promises.test_real_epochs import agents_config
+from tests.adversarial.reports.test_earlier_quorums import approved, give_policy, grow
 from tests.adversarial.reports.test_forged_by_earlier_quorums import with_bob
+from tests.support.agents import describe
 from tests.support.ceremonies import refused
 
 __all__ = ["impatient", "older", "scene", "scratch", "with_bob"]
@@ -27,6 +31,15 @@ async def grown(scene, tmp_path):
     for name in ("jp-1", "de-1"):
         add_owner(scene.committee.directory(name) / "owners", (scene.committee.folder / "bob.pub.json").read_bytes())
     return folder
+
+
+async def bring_back(scene, name):
+    await scene.up(name)
+    async with asyncio.timeout(30):
+        while True:
+            if await scene.running.server.job_requests.fanout.probe_some([name]):
+                return
+            await asyncio.sleep(0.2)
 
 
 async def grant_in_status(scene):
@@ -45,8 +58,7 @@ async def test_a_job_needs_a_quorum_of_each_epoch_and_no_more(scene, grown, tmp_
     assert "NO_QUORUM" in end.reason
     assert "parts of the key of d are missing" in end.reason
     assert list(scene.running.server.job_requests.dispatcher._held_up) == [job.id]  # and no worker is paused
-    await scene.up("ch-1")
-    await scene.running.server.job_requests.fanout.probe_all()
+    await bring_back(scene, "ch-1")
     await scene.down("jp-1")
     end = await attempt(scene, job, tmp_path / "w2", scratch)
     assert end.outcome == "completed", end.reason
@@ -69,3 +81,37 @@ async def test_only_a_living_epoch_of_other_custodians_needs_no_seeds(scene, gro
         await alice.data_remove("d")
         await approved(scene, alice.key_destroy("key-1", 2))
     refused(Reason.KEY_STATE, later.in_use, header(2))
+
+
+async def test_an_agent_has_a_place_only_with_a_quorum_of_each_epoch(scene, grown, tmp_path, monkeypatch):
+    folder = describe(tmp_path / "model", "model", 'shared = true\ndata = ["d"]', 'sev-snp.image = "worker"')
+    egress = '@id("out") permit (principal, action == Action::"egress", resource) when { context.destination == "*" };'
+    give_policy(scene, egress, version=51)
+    settings = folder / "service.toml"
+    settings.write_text(settings.read_text().replace('"eu"', '"CH"'))
+    async with connect(scene) as alice:
+        await alice.service_create(folder, key="key-1", until="1d")
+        agent = Leasing(agents_config(scene, tmp_path / "agent"), "agent-1")
+        try:
+            await agent.fetch("alice/model")
+            with monkeypatch.context() as patch:
+                patch.setattr("keyquorum_custodian.release.data_sets.open_parts", lambda *_: {})
+                with pytest.raises(RefusedError, match="are missing") as raised:
+                    await agent.lease()
+            assert "a quorum of the data's epoch" in raised.value.next_step
+            await agent.leave(agent.binding.job_id)
+            await scene.down("is-1")
+            await scene.down("ch-1")
+            with pytest.raises(UnavailableError, match="parts of the key of d are missing"):
+                await agent.lease()
+            (service,) = await alice.services()
+            assert not service.running
+            assert "ch-1" in service.problem
+            await bring_back(scene, "ch-1")
+            await scene.down("jp-1")
+            await agent.lease()
+            (service,) = await alice.services()
+            assert (service.running, service.problem) == (("gpu-1/agent-1",), "")
+            assert [each.state for each in (await alice.status()).prospects if each.kind == "service"] == ["works"]
+        finally:
+            await agent.close()
