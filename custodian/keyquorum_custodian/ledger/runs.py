@@ -68,7 +68,7 @@ class Runs:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 f"the ledger does not show this run of grant {grant.id} yet",
-                next_step="Try again. If this repeats, the coordinator must be upgraded.",
+                next_step="Try again. If this repeats while all custodians serve, the coordinator must be upgraded.",
             )
         # Each fork of the ledger would allow all runs again.
         if index >= self._progress.decided:
