@@ -75,6 +75,7 @@ class ChangesService(rpc.ChangesServicer):
         self._fanout = fanout
         self._database = database
         self._clock = clock
+        self._started = clock()
 
     async def Enter(self, request: pb.EnterChangeRequest, context: _Context) -> pb.StateResponse:
         self._changes.require_deciding()
@@ -117,8 +118,10 @@ class ChangesService(rpc.ChangesServicer):
             await self._require_covered(peer.delegation, value)
         await self._check_signer(value.identity, value.signer)
         if isinstance(value, Withdrawal) and await self._is_valid(value):
-            await self._database.write(partial(ended.withdraw, value, change.digest))
+            is_old = bool(value.service) and await self._was_entered(change)
+            await self._database.write(partial(ended.withdraw, value, change.digest, is_old=is_old))
         is_new = isinstance(value, DataSetValue) and await self._database.read(partial(ended.is_unseen, change.digest))
+        is_new = is_new and not await self._was_entered(change)
         answer = await self._enter(request, question)
         if isinstance(value, Delegations):
             self._delegated(value.owner)
@@ -134,6 +137,14 @@ class ChangesService(rpc.ChangesServicer):
                 before = None if row is None else DataSetValue.of(row.content)
                 await self._database.write(partial(ended.replace_grants, before, value, int(self._clock())))
         return answer
+
+    async def _was_entered(self, change: Bulletin) -> bool:
+        """Whether a quorum has a change from before this coordinator's start. A restored database can lack it."""
+        if change.issued_at > self._started:
+            return False
+        question = Question(secrets.token_hex(16), changes=(change.digest,))
+        statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+        return statements.confirmation(change.digest).applied
 
     async def _is_newest(self, value: DataSetValue, change: Bulletin) -> bool:
         """False if that is in doubt."""

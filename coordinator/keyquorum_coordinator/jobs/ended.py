@@ -28,7 +28,7 @@ def is_unseen(digest: str, session: Session) -> bool:
     return session.scalar(select(ChangeRow.digest).filter_by(digest=digest).limit(1)) is None
 
 
-def withdraw(value: Withdrawal, digest: str, session: Session) -> None:
+def withdraw(value: Withdrawal, digest: str, session: Session, *, is_old: bool = False) -> None:
     """Anyone who has the owner's TLS key can sign a withdrawal, so it ends only what its identity has made."""
     for grant in session.scalars(
         select(GrantRow).filter_by(owner=value.owner).where(GrantRow.grant_id.in_(value.ends))
@@ -36,7 +36,7 @@ def withdraw(value: Withdrawal, digest: str, session: Session) -> None:
         data = session.get(DataSetRow, grant.data_sha256)
         grant.revoked |= data is None or DataSetHeader.open(data.header).description.owner_identity == value.identity
     # The ledger ignores a repeated withdrawal, so its name must not end later services.
-    is_new = is_unseen(digest, session)
+    is_new = not is_old and is_unseen(digest, session)
     for row in session.scalars(select(ServiceRow).filter_by(owner=value.owner, revoked=False)).all():
         asked = peek_request(row.manifest)
         if asked.document.owner_identity != value.identity:

@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -28,6 +29,7 @@ from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.contents import unpadded
 from keyquorum_coordinator.ledger.heirs import Heirs
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.teams import Teams
@@ -38,10 +40,12 @@ from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import Claimed
 from keyquorum_core.changes.delegations import STORE
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type
 from keyquorum_core.datasets.deletion import Deletion
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.leaves.types import Revocation as RevocationLeaf
@@ -63,6 +67,7 @@ __all__ = ["MAX_RELAYED", "Withdrawals"]
 MAX_RELAYED: Final = 3 << 20
 """Most bytes of an envelope that fit into one message. Operators must give a larger one to custodians as a file."""
 _EVERY_SECONDS: Final = 5.0
+_TOPIC: Final = Topic(REVOCATIONS.name)
 
 _log = logger()
 
@@ -88,6 +93,7 @@ class Withdrawals:
         self.heirs = Heirs(changes, fanout, database)
         self.teams = Teams(changes, fanout, database, self.heirs)
         self._entered = ""
+        self._has_followed = False
         self._clock = clock
         self._on_leaf = on_leaf
         self._kept = self._offered = _Search(NOTHING)
@@ -150,12 +156,45 @@ class Withdrawals:
         bulletin, revocations = await asyncio.to_thread(self.verified, envelope)
         if self._roster.cluster_id:
             await self.relay_once()  # the ledger must get the predecessor first
+            # After a restore, one operator could send a replaced or void list. A void one would block all later lists.
+            if not self._has_followed or self._entered not in (bulletin.replaces, bulletin.digest):
+                await self._follow_ledger()
+        return await self._apply(bulletin, revocations, envelope)
+
+    async def _follow_ledger(self) -> None:
+        """Take the ledger's list, if a quorum states a higher version than the stored one."""
+        question = Question(secrets.token_hex(16), (_TOPIC.tag,))
+        statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+        try:
+            stated = statements.newest(_TOPIC)
+        except UnavailableError:  # a revocation must be possible while custodians are away
+            return
+        stored = await self._database.read(_version)
+        if stated.digest and (stored is None or int(stated.means) > stored[0]):
+            await self._take(stated.digest)
+        self._has_followed = True
+
+    async def _take(self, digest: str) -> None:
+        """Store the ledger's list, if it is well formed and has the signatures of the present operators."""
+        async with aclosing(self._changes.contents.candidates(digest)) as copies:
+            async for copy in copies:
+                with suppress(RefusedError, MalformedError):
+                    if len(envelope := await unpadded(copy)) <= MAX_RELAYED:
+                        bulletin = await asyncio.to_thread(self._signed, envelope)
+                        revocations = await asyncio.to_thread(Revocations.read, bulletin)
+                        self._entered, _ = await self._apply(bulletin, revocations, envelope, in_ledger=True)
+                        return
+
+    async def _apply(
+        self, bulletin: Bulletin, revocations: Revocations, envelope: bytes, *, in_ledger: bool = False
+    ) -> tuple[str, list[StoredJob]]:
         self._offered = _Search(revocations)  # otherwise the next release would wait while it is parsed again
         now = int(self._clock())
         while True:
             before, evidence = await self._database.read(lambda session: (self.current(session), _evidence(session)))
             effects = await asyncio.to_thread(_Effects.of, before, revocations, evidence, now)
-            done, changed = await self._database.write(partial(self._store, bulletin, envelope, effects, now))
+            store = partial(self._store, bulletin, envelope, effects, now, in_ledger=in_ledger)
+            done, changed = await self._database.write(store)
             if done:
                 break
         if changed is None:
@@ -166,7 +205,7 @@ class Withdrawals:
         return bulletin.digest, changed
 
     def _store(
-        self, bulletin: Bulletin, envelope: bytes, effects: _Effects, now: int, session: Session
+        self, bulletin: Bulletin, envelope: bytes, effects: _Effects, now: int, session: Session, *, in_ledger: bool
     ) -> tuple[bool, list[StoredJob] | None]:
         """Store a document with its effects. Returns false if another version was accepted meanwhile, so that the
         effects must be computed again. The second value is None if this document was accepted before."""
@@ -177,7 +216,9 @@ class Withdrawals:
         check_cluster_id(bulletin, self._roster.cluster_id)
         if digest != effects.before.digest:
             return False, None
-        check_follows(effects.before, effects.present)
+        # The ledger has not compared its list with one of release 0.2.
+        if not in_ledger or (digest and peek_type(_envelope(session), "revocations", MAX_RELAYED) != CHANGE_TYPE):
+            check_follows(effects.before, effects.present)
         session.merge(
             BulletinRow(
                 kind=bulletin.kind,
@@ -191,15 +232,18 @@ class Withdrawals:
 
     def verified(self, envelope: bytes) -> tuple[Bulletin, Revocations]:
         """Verify a document, but not that it follows the one in force. Raises as :meth:`accept`."""
-        bulletin = verify_bulletin(
+        bulletin = self._signed(envelope)
+        bulletin.check_time(int(self._clock()))
+        return bulletin, Revocations.read(bulletin)
+
+    def _signed(self, envelope: bytes) -> Bulletin:
+        return verify_bulletin(
             envelope,
             REVOCATIONS.name,
             self._roster.operator_identities(),
             self._roster.operator_threshold,
             cluster=self._roster.cluster,
         )
-        bulletin.check_time(int(self._clock()))
-        return bulletin, Revocations.read(bulletin)
 
     # -- refusing early -----------------------------------------------------------------------------------------------
 
@@ -298,6 +342,8 @@ class Withdrawals:
             self._waking.clear()
             try:
                 await self.relay_once()
+                if self._roster.cluster_id and not self._has_followed:
+                    await self._follow_ledger()
             except KeyquorumError as error:
                 _log.error("revocations.not_sent", reason=str(error.reason), message=error.message)
             try:

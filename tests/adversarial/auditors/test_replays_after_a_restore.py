@@ -1,0 +1,110 @@
+"""A restored coordinator follows the ledger, whatever older signed documents it gets."""
+
+import contextlib
+import sqlite3
+import time
+
+import pytest
+
+from keyquorum.admin.operators.revocations import successor
+from keyquorum_coordinator.api.changes import ChangesService
+from keyquorum_coordinator.storage.database import BulletinRow
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.revocations import Revocation
+from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
+from tests.adversarial.coordinator.test_service_updates import TERMS, folder
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene
+from tests.adversarial.reports.test_earlier_quorums import push
+from tests.adversarial.reports.test_forged_by_earlier_quorums import with_bob
+from tests.support.scenes.coordinator import Running
+
+__all__ = ["folder", "older", "scene", "with_bob"]
+
+
+def backed_up(scene):
+    """Returns the call that restarts the coordinator with its present job database."""
+    config = scene.running.config
+    with contextlib.closing(sqlite3.connect(path := config.path(config.database))) as database:
+        saved = database.serialize()
+
+    async def restore():
+        await scene.running.stop()
+        for each in path.parent.glob(f"{path.name}-*"):
+            each.unlink()
+        path.write_bytes(saved)
+        scene.running = await Running.again(config, scene.committee)
+
+    return restore
+
+
+async def next_list(scene, client, subject, *, lift=False):
+    held, now = await client.revocations(), int(time.time())
+    how = {"lift": lift, "signers": [scene.committee.operator.identity], "lineage": held.lineage}
+    entry = Revocation("owner", subject, "a reason", now)
+    return successor(held.document, "demo", entry, now=now, expires_at=now + 9999, **how)[1]
+
+
+async def test_a_lifted_revocation_does_not_come_back(scene):
+    restore, alice = backed_up(scene), scene.committee.owner.identity.public.fingerprint
+    async with connect(scene) as client:
+        await client.revoke(old := await next_list(scene, client, alice))
+        await client.revoke(await next_list(scene, client, alice, lift=True))
+    await restore()
+    async with connect(scene) as client:
+        with pytest.raises(KeyquorumError):
+            await client.revoke(old)
+        assert (await client.revocations()).is_confirmed
+        (await client.data_key("key-1", **ABOUT)).close()
+
+
+async def test_an_old_void_list_blocks_no_revocation(scene):
+    restore = backed_up(scene)
+    async with connect(scene) as client:
+        void = await next_list(scene, client, "a" * 64)
+        for subject in "bc":
+            await client.revoke(await next_list(scene, client, subject * 64))
+    await restore()
+    async with connect(scene) as client:
+        with pytest.raises(KeyquorumError):
+            await client.revoke(void)
+        assert (await client.revoke(await next_list(scene, client, "d" * 64))).is_confirmed
+
+
+async def test_a_void_list_that_is_stored_already_blocks_no_revocation(scene):
+    server = scene.running.server
+    async with connect(scene) as client:
+        void = await next_list(scene, client, "a" * 64)
+        for subject in "bc":
+            await server.changes.enter(await next_list(scene, client, subject * 64))
+        row = BulletinRow(
+            kind="revocations", version=1, digest=peek_bulletin(void).digest, envelope=void, accepted_at=1
+        )
+        await server.database.write(lambda session: session.merge(row))
+        assert (await client.revoke(await next_list(scene, client, "d" * 64))).is_confirmed
+
+
+@pytest.mark.parametrize("right", ["grant", "service"])
+async def test_an_owners_old_change_ends_no_later_right(scene, folder, tmp_path, monkeypatch, right):
+    seen, enter, restore = [], ChangesService._enter, backed_up(scene)
+    async with connect(scene) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(ChangesService, "_enter", lambda *given: seen.append(given[1]) or enter(*given))
+            if right == "grant":
+                await push(scene, client, tmp_path)
+                await client.data_remove("d")
+                await client.data_push(tmp_path / "d.kqs")
+            else:
+                for _ in range(2):
+                    await client.service_create(folder, **TERMS)
+                    await client.service_revoke("model")
+    await restore()
+    async with connect(scene) as client:
+        if right == "grant":
+            await client.data_push(tmp_path / "d.kqs")
+            await client.grant_create("d", to="bob", until="1d")
+        else:
+            await client.service_create(folder, **TERMS)
+        for request in seen:
+            await ChangesStub(scene.running.caller("owner", "alice").channel).Enter(request)
+        assert [each.state for each in await (client.grants if right == "grant" else client.services)()] == ["active"]
