@@ -404,10 +404,11 @@ class Answers:
         if self._terms is None and self._combiner.result() is not None:
             stated = "; ".join(f"{name}: {terms.words()}" for name, terms in sorted(self._stated.items()))
             missing_words = f"no quorum states the same lease ({stated}), and the coordinator sent no certificate"
-        contradicted = self._quorum.is_qualified(self.answered)
+        contradicted, expected = self._quorum.is_qualified(self.answered), self._quorum.words()
         message = f"no quorum of custodians gave {self.WHAT}: " + (by_custodian(details) or missing_words)
         # The data's epoch can need other custodians than the job's. Then no one has lied.
         if contradicted and not self.blamed and self.parts is not None and self.parts.missing:
+            expected = "also a quorum of the custodians of the data's epoch"
             if missing:
                 contradicted, message = False, f"{missing_words}: {by_custodian(details)}"
                 details["check"] = PARTS_CHECK
@@ -420,7 +421,7 @@ class Answers:
         return kind(
             Reason.BLAME if contradicted else Reason.NO_QUORUM,
             message,
-            expected=self._quorum.words(),
+            expected=expected,
             actual=f"answers of {', '.join(sorted(self.answered)) or 'no custodian'}: {missing_words}",
             next_step=step,
             details=details,
@@ -446,7 +447,7 @@ def next_step(quorum: Quorum, errors: Mapping[str, KeyquorumError | None], answe
     away = sorted(errors.keys() - refusing.keys())
     if away and (not refusing or quorum.is_qualified({*answered, *away})):
         who = f"{', '.join(away)} {'is' if len(away) == 1 else 'are'}"
-        return f"Try again when {who} available; 'keyquorum quorum explain' shows which custodians suffice."
+        return f"Try again when {who} available. `keyquorum cluster status` shows what each epoch can lose."
     if not refusing:
         return "Tell the operators that the custodians' answers do not fit together."
     # The absent custodians could not complete a quorum, so it is useless to wait for them.

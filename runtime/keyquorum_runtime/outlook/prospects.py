@@ -35,6 +35,7 @@ _ANY_CLASSIFICATION: Final = classification(ANY)
 _OF_A_CLASSIFICATION: Final = pb.Subject(kind="classification").SerializeToString()
 """Every encoded subject of this kind begins with these bytes."""
 _UNDECIDED: Final = "too few custodians or witnesses vouch for the ledger"
+_LACKS_EPOCH: Final = (f"{Reason.UNKNOWN_KEY}:", f"{Reason.EPOCH}:")
 _BRING_BACK: Final = "Bring the missing custodians or witnesses back."
 
 
@@ -476,11 +477,12 @@ class _Combination:
     ) -> _Result:
         said = dict(zip(self._quorum.ids, verdicts, strict=True))
         for epoch, rule, lacking in held:
-            for name in [name for name, each in said.items() if not each.refusal]:
+            for name, each in list(said.items()):
                 # Only the custodians of the epoch that the request names are asked, and can open its other epochs.
-                if name not in rule.ids and epoch == asked:
+                is_left_out = not each.refusal or (each.refusal.startswith(_LACKS_EPOCH) and not each.intended)
+                if name not in rule.ids and epoch == asked and is_left_out:
                     said[name] = Verdict(f"it is not in epoch {epoch}", _AGAIN.get(kind, ""))
-                elif name in rule.ids and (why := dict(lacking).get(name)):
+                elif name in rule.ids and not each.refusal and (why := dict(lacking).get(name)):
                     said[name] = Verdict(why)
         rules = [rule for _, rule, _ in held] or [self._quorum]
         serving = tuple(name for name, each in said.items() if not each.refusal)

@@ -51,6 +51,9 @@ async def grant_in_status(scene):
 async def test_a_job_needs_a_quorum_of_each_epoch_and_no_more(scene, grown, tmp_path, scratch):
     job, grant = await submit(scene, grown), await grant_in_status(scene)
     assert (grant.state, grant.losses, len(grant.serving)) == ("works", 1, 5), grant.cause
+    async with connect(scene) as alice:
+        (data,) = (each for each in (await alice.status()).prospects if each.kind == "data")
+    assert data.refusals == dict.fromkeys(("de-1", "jp-1"), "it is not in epoch 2")
     await scene.down("is-1")
     await scene.down("ch-1")
     assert (await grant_in_status(scene)).state == "fails"

@@ -57,7 +57,8 @@ class Grants:
                 "`keyquorum grant list` shows it."
                 if owner == caller
                 else "Check the name, and ask with `keyquorum grant request`. `keyquorum grant review` shows the "
-                "answer, and `keyquorum grant list` your grants.",
+                "answer, and `keyquorum grant list` your grants. For a service, ask the data's owner to run "
+                "`keyquorum grant create`.",
             )
         return header
 
