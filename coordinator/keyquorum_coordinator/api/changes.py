@@ -143,7 +143,8 @@ class ChangesService(rpc.ChangesServicer):
         if change.issued_at > self._started:
             return False
         question = Question(secrets.token_hex(16), changes=(change.digest,))
-        statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+        answer = await self._changes.ask(question, urgent=True)
+        statements = await asyncio.to_thread(self._changes.verified, question, answer)
         return statements.confirmation(change.digest).applied
 
     async def _is_newest(self, value: DataSetValue, change: Bulletin) -> bool:

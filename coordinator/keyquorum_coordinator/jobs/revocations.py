@@ -67,6 +67,7 @@ __all__ = ["MAX_RELAYED", "Withdrawals"]
 MAX_RELAYED: Final = 3 << 20
 """Most bytes of an envelope that fit into one message. Operators must give a larger one to custodians as a file."""
 _EVERY_SECONDS: Final = 5.0
+_FOLLOW_SECONDS: Final = 60.0
 _TOPIC: Final = Topic(REVOCATIONS.name)
 
 _log = logger()
@@ -94,6 +95,7 @@ class Withdrawals:
         self.teams = Teams(changes, fanout, database, self.heirs)
         self._entered = ""
         self._has_followed = False
+        self._follow_at = 0.0
         self._clock = clock
         self._on_leaf = on_leaf
         self._kept = self._offered = _Search(NOTHING)
@@ -158,21 +160,31 @@ class Withdrawals:
             await self.relay_once()  # the ledger must get the predecessor first
             # After a restore, one operator could send a replaced or void list. A void one would block all later lists.
             if not self._has_followed or self._entered not in (bulletin.replaces, bulletin.digest):
-                await self._follow_ledger()
+                await self._follow_ledger(bulletin)
         return await self._apply(bulletin, revocations, envelope)
 
-    async def _follow_ledger(self) -> None:
-        """Take the ledger's list, if a quorum states a higher version than the stored one."""
+    async def _follow_ledger(self, offered: Bulletin | None = None) -> None:
+        """Take the ledger's list, if a quorum states a higher version than the stored one. Raises ``ROLLBACK`` if
+        ``offered`` cannot follow that list."""
         question = Question(secrets.token_hex(16), (_TOPIC.tag,))
-        statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+        answer = await self._changes.ask(question, urgent=True)
+        statements = await asyncio.to_thread(self._changes.verified, question, answer)
         try:
             stated = statements.newest(_TOPIC)
         except UnavailableError:  # a revocation must be possible while custodians are away
             return
-        stored = await self._database.read(_version)
-        if stated.digest and (stored is None or int(stated.means) > stored[0]):
+        self._follow_at = time.monotonic() + _FOLLOW_SECONDS
+        version = (await self._database.read(self.current)).version
+        is_behind = bool(stated.digest) and int(stated.means) > version
+        if is_behind:
             await self._take(stated.digest)
-        self._has_followed = True
+            version = (await self._database.read(self.current)).version
+        # Liars and a custodian that is behind could state an old list.
+        versions = (each.topic(_TOPIC.tag).newest_means for each in statements.current.values())
+        self._has_followed = not any(each.isdecimal() and int(each) > version for each in versions)
+        # The ledger's list can be too large, or signed by former operators.
+        if is_behind and offered is not None:
+            check_successor(offered, int(stated.means), stated.digest)
 
     async def _take(self, digest: str) -> None:
         """Store the ledger's list, if it is well formed and has the signatures of the present operators."""
@@ -342,7 +354,7 @@ class Withdrawals:
             self._waking.clear()
             try:
                 await self.relay_once()
-                if self._roster.cluster_id and not self._has_followed:
+                if self._roster.cluster_id and not self._has_followed and time.monotonic() >= self._follow_at:
                     await self._follow_ledger()
             except KeyquorumError as error:
                 _log.error("revocations.not_sent", reason=str(error.reason), message=error.message)

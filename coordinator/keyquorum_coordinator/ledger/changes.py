@@ -163,10 +163,13 @@ class Changes:
         handles: bytes = b"",
         *,
         quorum_only: bool = False,
+        urgent: bool = False,
         early: Mapping[str, bytes] | None = None,
     ) -> pb.StateResponse:
         """Every custodian's statement, NOT VERIFIED. If one hangs, the others' are returned after 5 s; sooner for a
-        question about keys or the status, if a quorum agrees. ``handles`` are the subjects of an outlook.
+        question that is ``urgent``, or about keys or the status, if a quorum agrees.
+
+        ``handles`` are the subjects of an outlook.
         With ``quorum_only``, only the fastest quorum is asked, and a slow one is not waited for. ``early`` has the
         statements that are here already."""
         self.require_deciding()
@@ -195,7 +198,7 @@ class Changes:
         waiting = {asyncio.create_task(ask(link)) for link in self._fanout.links.values() if link.id not in spared}
         try:
             while waiting:
-                grace = _LOOK_UP_SECONDS if question.keys else _STATUS_SECONDS if question.status else None
+                grace = _LOOK_UP_SECONDS if urgent or question.keys else _STATUS_SECONDS if question.status else None
                 _, waiting = await asyncio.wait(waiting, timeout=grace)
                 if waiting and (spared or await self._is_enough(question, answer)):
                     break
@@ -211,7 +214,7 @@ class Changes:
         so_far = pb.StateResponse(statements=answer.statements)
         statements = await asyncio.to_thread(self.verified, question, so_far)
         try:
-            statements.agreed("", lambda each: (each.topics, each.decided, tuple(each.keys.items())))
+            statements.agreed("", lambda each: (each.topics, each.applied, each.decided, tuple(each.keys.items())))
         except KeyquorumError:
             return False
         return True

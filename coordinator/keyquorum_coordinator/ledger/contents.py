@@ -49,6 +49,7 @@ _FREE_REPEATS: Final = 64
 """Offers in one answer. An honest custodian repeats its few until it reads them, which must not use up its quota."""
 _MALFORMED: Final = ""
 """The kind of a content that cannot be read."""
+_TURN_SECONDS: Final = 0.25
 _ANSWER_SECONDS: Final = 5.0
 _RECENT_BYTES: Final = 1 << 20
 _SMALL: Final = 1 << 16
@@ -260,9 +261,20 @@ class Contents:
         """The envelopes of one change: a stored one, and then each custodian's. Their signatures are NOT VERIFIED."""
         if (row := await self.stored(digest)) is not None:
             yield row.content
-        for link in self._fanout.links.values():
-            if link.connected and (row := await self._fetch(digest, link, of_leaf=False)) is not None:
-                yield row.content
+        links = [link for link in self._fanout.links.values() if link.connected]
+        waiting: set[asyncio.Task[ChangeRow | None]] = set()
+        try:
+            while links or waiting:
+                if links:
+                    waiting.add(asyncio.create_task(self._fetch(digest, links.pop(0), of_leaf=False)))
+                # A custodian that hangs could delay a revocation by seconds.
+                done, waiting = await asyncio.wait(waiting, timeout=_TURN_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    if (row := task.result()) is not None:
+                        yield row.content
+        finally:
+            for task in waiting:
+                task.cancel()
 
     async def find_lost(self, leaves: Iterable[bytes]) -> None:
         """Fetch the contents of recovered leaves. Teams, heirs and requests for approvals are unknown without them."""

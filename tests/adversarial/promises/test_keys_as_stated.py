@@ -255,7 +255,7 @@ async def test_a_quorum_confirms_a_known_epoch_and_all_are_asked_if_it_does_not(
     changes, folder, heard = scene.running.server.changes, job_folder(tmp_path / "job"), []
     honest = changes.ask
 
-    async def ask(question, *, quorum_only=False):
+    async def ask(question, *, quorum_only=False, **_):
         answer = await honest(question, quorum_only=quorum_only)
         if question.keys:
             if quorum_only and heard:

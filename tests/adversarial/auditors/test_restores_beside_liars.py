@@ -1,0 +1,69 @@
+"""While a restored coordinator looks for the ledger's list, liars delay no revocation and bring no old list back."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_core.changes.agreement import Stated, Statements
+from keyquorum_core.errors import Reason
+from tests.adversarial.auditors.test_replays_after_a_restore import backed_up, next_list
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
+
+__all__ = ["older", "scene"]
+
+
+async def hang(*_, **__):
+    await asyncio.Event().wait()
+
+
+@pytest.fixture
+async def restored(scene, monkeypatch):
+    """The ledger has the lists ``old`` and ``lift``. The coordinator has neither, and has not asked yet."""
+    restore = backed_up(scene)
+    async with connect(scene) as client:
+        await client.revoke(old := await next_list(scene, client, "a" * 64))
+        await client.revoke(lift := await next_list(scene, client, "a" * 64, lift=True))
+        new = await next_list(scene, client, "b" * 64)
+    monkeypatch.setattr(Withdrawals, "relay", lambda _: asyncio.Event().wait())
+    await restore()
+    server = scene.running.server
+    await server.changes.take_offers(decide=True)
+    return SimpleNamespace(old=old, lift=lift, new=new, withdrawals=server.withdrawals, links=server.fanout.links)
+
+
+@pytest.mark.parametrize("call", ["State", "Read"])
+async def test_a_hanging_custodian_delays_no_revocation(restored, monkeypatch, call):
+    stubs = {link.id: link.ledger_copies for link in restored.links.values()}
+    setattr(next(iter(stubs.values())), call, hang)
+    monkeypatch.setattr(Link, "ledger_copies", property(lambda link: stubs[link.id]))
+    async with asyncio.timeout(4):
+        await restored.withdrawals.accept(restored.new)
+
+
+async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(restored, monkeypatch):
+    async def unusable(*_):
+        yield b"{}"
+
+    monkeypatch.setattr(Contents, "candidates", unusable)
+    await restored.withdrawals._follow_ledger()
+    await fails(Reason.ROLLBACK, restored.withdrawals.accept(restored.old))
+    await restored.withdrawals.accept(restored.new)
+
+
+async def test_one_answer_of_a_stale_quorum_lets_no_old_list_in_later(restored, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(Statements, "newest", lambda *_: Stated("", ""))
+        await restored.withdrawals._follow_ledger()
+    await fails(Reason.ROLLBACK, restored.withdrawals.accept(restored.old))
+
+
+async def test_an_ordinary_revocation_waits_for_no_question(restored, monkeypatch):
+    await restored.withdrawals._follow_ledger()
+    assert await restored.withdrawals.document() == restored.lift
+    monkeypatch.delattr(Changes, "ask")
+    await restored.withdrawals.accept(restored.new)
