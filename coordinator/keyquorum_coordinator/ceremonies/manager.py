@@ -338,6 +338,8 @@ class Ceremonies:
             run.error = error
             run.task.cancel()
             await asyncio.gather(run.task, return_exceptions=True)
+            if self._runs.get(ceremony_id) is run:  # cancelled before its first step; later repairs would join it
+                del self._runs[ceremony_id]
         plan = _stored_plan(row.plan)
         driver = _DRIVERS[kind](self._database, self._fanout, plan, row.plan, lambda _: None, self._clock)
         await driver.cancel(error)

@@ -28,7 +28,7 @@ _CONSENTED: Final = (CeremonyRow.kind == "destroy") & (CeremonyRow.present != ""
 
 def keep(data: DataSetRow, new_epoch: int, unfinished: tuple[str, ...], session: Session) -> None:
     """Keep the present header for the services of its epoch. If the rule changes, also keep it for that rule's other
-    services and its jobs.
+    services and its jobs, and for those whose custodians can open only this header.
 
     ``unfinished`` are the states of jobs that count."""
 
@@ -37,18 +37,35 @@ def keep(data: DataSetRow, new_epoch: int, unfinished: tuple[str, ...], session:
         certificate = session.scalar(select(KeyRow.certificate).filter_by(key_id=data.key_id, epoch=epoch))
         return peek_certificate(certificate).plan.quorum if certificate else None
 
+    def needs_it(epoch: int) -> bool:
+        own, old, new = rule_of(epoch), rule_of(data.epoch), rule_of(new_epoch)
+        if own is None or old is None or new is None or own == old:
+            return own == old != new
+        return _can_open(own, old) and not _can_open(own, new)
+
+    def has_better(user: str, epoch: int) -> bool:
+        header = session.scalar(select(ServiceHeaderRow.header).filter_by(service_id=user, digest=data.digest))
+        if header is None:
+            return False
+        kept = DataSetHeader.open(header).epoch
+        if kept == epoch:  # it lasts as long as its job or service
+            return True
+        return rule_of(epoch) != rule_of(data.epoch) and not _may_be_erased(data.key_id, kept, session)
+
     open_jobs = JobRow.key_id == data.key_id, JobRow.state.in_(unfinished)
     running = ServiceRow.key_id == data.key_id, ~ServiceRow.revoked
     epochs = session.scalars(select(JobRow.epoch).where(*open_jobs).union(select(ServiceRow.epoch).where(*running)))
-    alike = [each for each in epochs.all() if rule_of(each) == rule_of(data.epoch) != rule_of(new_epoch)]
-    jobs = select(JobRow.job_id, JobRow.manifest).where(*open_jobs, JobRow.epoch.in_(alike))
-    # A header of the service's own epoch lasts as long as the service, so no other one replaces it.
-    has_none = ServiceRow.service_id.not_in(select(ServiceHeaderRow.service_id).filter_by(digest=data.digest))
-    wants = (ServiceRow.epoch == data.epoch) | (ServiceRow.epoch.in_(alike) & has_none)
-    services = select(ServiceRow.service_id, ServiceRow.manifest).where(*running, wants)
-    candidates = session.execute(services.union_all(jobs))
-    for user in [user for user, manifest in candidates if _names(manifest, data.digest)]:
-        session.merge(ServiceHeaderRow(service_id=user, digest=data.digest, header=data.header))
+    needing = [each for each in epochs.all() if needs_it(each)]
+    jobs = select(JobRow.job_id, JobRow.epoch, JobRow.manifest).where(*open_jobs, JobRow.epoch.in_(needing))
+    services = select(ServiceRow.service_id, ServiceRow.epoch, ServiceRow.manifest)
+    candidates = session.execute(services.where(*running, ServiceRow.epoch.in_([data.epoch, *needing])).union_all(jobs))
+    for user, epoch in [(user, epoch) for user, epoch, manifest in candidates if _names(manifest, data.digest)]:
+        if not has_better(user, epoch):
+            session.merge(ServiceHeaderRow(service_id=user, digest=data.digest, header=data.header))
+
+
+def _can_open(answering: Quorum, of_header: Quorum) -> bool:
+    return of_header.is_qualified(set(answering.ids) & set(of_header.ids))
 
 
 def _names(manifest: bytes, digest: str) -> bool:

@@ -1,0 +1,34 @@
+"""A caller with only an operator's TLS key leaves no repair blocked (G7)."""
+
+import asyncio
+from unittest.mock import AsyncMock
+
+from keyquorum_coordinator.storage.database import StaleRow
+from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
+from keyquorum_core.ceremony.states import Kind
+from tests.adversarial.promises.test_keys_as_stated import older, scene
+
+__all__ = ["older", "scene"]
+
+
+async def test_a_cancel_in_the_first_moment_blocks_no_later_repair(scene, monkeypatch):
+    server = scene.running.server
+    plan = await scene.plan(Kind.REPAIR, target="is-1", ordered_by=OrderedBy.POLICY)
+    await server.ceremonies._enter(plan, unsigned_plan(plan))
+    read, task = server.database.read, asyncio.current_task()
+
+    async def read_and_start(work):
+        found = await read(work)
+        if asyncio.current_task() is task:
+            monkeypatch.setattr(server.database, "read", read)
+            server.ceremonies._start(plan, unsigned_plan(plan), new=True)
+        return found
+
+    monkeypatch.setattr(server.database, "read", read_and_start)
+    await server.ceremonies.cancel(plan.ceremony_id)
+    await server.database.write(
+        lambda session: session.add(StaleRow(key_id="key-1", epoch=1, custodian="is-1", since=1, cause="lost"))
+    )
+    monkeypatch.setattr(server.tending, "_follow", follow := AsyncMock())
+    await server.tending._order(await server.ceremonies.key("key-1"), Kind.REPAIR, 1, target="is-1")
+    assert follow.call_args.args[0].ceremony_id != plan.ceremony_id
