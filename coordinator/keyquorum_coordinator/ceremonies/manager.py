@@ -335,16 +335,13 @@ class Ceremonies:
         error = RefusedError(Reason.CEREMONY, f"an operator cancelled the ceremony{': ' + why[:200] if why else ''}")
         run = self._runs.get(ceremony_id)
         if run is not None and run.task is not None:
-            run.error = error
-            run.task.cancel()
+            await asyncio.sleep(0)  # a task that is cancelled before its first step would leave its followers waiting
+            if run.task.cancel():
+                run.error = error
             await asyncio.gather(run.task, return_exceptions=True)
-            if self._runs.get(ceremony_id) is run:  # cancelled before its first step; later repairs would join it
-                del self._runs[ceremony_id]
         plan = _stored_plan(row.plan)
         driver = _DRIVERS[kind](self._database, self._fanout, plan, row.plan, lambda _: None, self._clock)
         await driver.cancel(error)
-        if run is not None:
-            run.wake()
         self._on_end(True)
         found = await self._database.read(lambda session: _record(session, ceremony_id))
         assert found is not None  # noqa: S101 - ceremonies are never deleted

@@ -188,7 +188,7 @@ class Withdrawals:
 
     async def _take(self, digest: str) -> None:
         """Store the ledger's list, if it is well formed and has the signatures of the present operators."""
-        async with aclosing(self._changes.contents.candidates(digest)) as copies:
+        async with aclosing(self._changes.contents.candidates(digest, urgent=True)) as copies:
             async for copy in copies:
                 with suppress(RefusedError, MalformedError):
                     if len(envelope := await unpadded(copy)) <= MAX_RELAYED:

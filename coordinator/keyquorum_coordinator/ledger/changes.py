@@ -211,10 +211,16 @@ class Changes:
 
     async def _is_enough(self, question: Question, answer: pb.StateResponse) -> bool:
         """Whether a quorum agrees, so that a custodian that hangs need not delay the caller."""
+
+        def stated(each: Statement) -> object:
+            # A liar could agree on all else, and so hide an undecided change that a slow custodian would confirm.
+            held_back = frozenset(each.applied).intersection(each.held_back).difference(each.decided)
+            return each.topics, each.applied, each.decided, held_back, tuple(each.keys.items())
+
         so_far = pb.StateResponse(statements=answer.statements)
         statements = await asyncio.to_thread(self.verified, question, so_far)
         try:
-            statements.agreed("", lambda each: (each.topics, each.applied, each.decided, tuple(each.keys.items())))
+            statements.agreed("", stated)
         except KeyquorumError:
             return False
         return True

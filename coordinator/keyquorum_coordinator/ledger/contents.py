@@ -257,8 +257,11 @@ class Contents:
         _log.error("ledger.content_missing", digest=digest)
         return None
 
-    async def candidates(self, digest: str) -> AsyncGenerator[bytes]:
-        """The envelopes of one change: a stored one, and then each custodian's. Their signatures are NOT VERIFIED."""
+    async def candidates(self, digest: str, *, urgent: bool = False) -> AsyncGenerator[bytes]:
+        """The envelopes of one change: a stored one, and then each custodian's. Their signatures are NOT VERIFIED.
+
+        Only ``urgent`` downloads overlap. Large copies that share a slow line could all miss their deadline."""
+        turn = _TURN_SECONDS if urgent else None
         if (row := await self.stored(digest)) is not None:
             yield row.content
         links = [link for link in self._fanout.links.values() if link.connected]
@@ -268,7 +271,7 @@ class Contents:
                 if links:
                     waiting.add(asyncio.create_task(self._fetch(digest, links.pop(0), of_leaf=False)))
                 # A custodian that hangs could delay a revocation by seconds.
-                done, waiting = await asyncio.wait(waiting, timeout=_TURN_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+                done, waiting = await asyncio.wait(waiting, timeout=turn, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     if (row := task.result()) is not None:
                         yield row.content

@@ -1,6 +1,7 @@
 """While a restored coordinator looks for the ledger's list, liars delay no revocation and bring no old list back."""
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +11,7 @@ from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_core.changes.agreement import Stated, Statements
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
 from tests.adversarial.auditors.test_replays_after_a_restore import backed_up, next_list
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
@@ -46,7 +48,7 @@ async def test_a_hanging_custodian_delays_no_revocation(restored, monkeypatch, c
 
 
 async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(restored, monkeypatch):
-    async def unusable(*_):
+    async def unusable(*_, **__):
         yield b"{}"
 
     monkeypatch.setattr(Contents, "candidates", unusable)
@@ -67,3 +69,26 @@ async def test_an_ordinary_revocation_waits_for_no_question(restored, monkeypatc
     assert await restored.withdrawals.document() == restored.lift
     monkeypatch.delattr(Changes, "ask")
     await restored.withdrawals.accept(restored.new)
+
+
+async def test_copies_of_a_certificate_do_not_share_a_slow_line(scene, monkeypatch):
+    asked = []
+
+    async def fetch(_, digest, link, **__):
+        asked.append(link)
+        return await asyncio.sleep(0.4, SimpleNamespace(content=b"large"))
+
+    monkeypatch.setattr(Contents, "_fetch", fetch)
+    assert await anext(scene.running.server.changes.contents.candidates("a" * 64)) == b"large"
+    assert len(asked) == 1
+
+
+async def test_a_liar_that_holds_a_change_back_cuts_off_no_slow_custodian(scene, monkeypatch):
+    changes, question = scene.running.server.changes, Question("0" * 32, changes=("a" * 64,))
+    statements = changes.verified(question, answer := await changes.ask(question))
+    honest, liar, _ = statements.current
+    stated = replace(statements.current[honest], applied=question.changes)
+    monkeypatch.setattr(changes, "verified", lambda *_: statements)
+    for held_back, is_enough in (("b" * 64, True), ("a" * 64, False)):
+        statements.current = {honest: stated, liar: replace(stated, held_back=(held_back,))}
+        assert await changes._is_enough(question, answer) is is_enough
