@@ -26,7 +26,7 @@ from keyquorum.jobs.folders.folder import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.datasets.header import make_header
+from keyquorum_core.datasets.header import make_job_header
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.candidates import Candidate
@@ -133,7 +133,7 @@ async def seal_for_team(session: Session, record: KeyRecord, settings: JobSettin
     to, owner = await sealing_key_of(session, record), await session.unlocked("owner")
     labels = settings.classification, settings.export_control, settings.regions
     about, root = describe(to, owner, owner.identity.public.fingerprint, *labels), secrets.token_bytes(32)
-    header = await asyncio.to_thread(make_header, replace(about, layout="job"), root, to, owner.identity)
+    header = await asyncio.to_thread(make_job_header, about, root, to, owner.identity)
     return root, replace(settings, options=replace(settings.options, sealed_key=header.encoded)), to.confirmed
 
 

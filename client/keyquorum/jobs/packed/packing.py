@@ -42,7 +42,7 @@ from keyquorum.jobs.transfer import download, upload
 from keyquorum_core.crypto.hpke import seal, suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.header import make_header
+from keyquorum_core.datasets.header import make_job_header
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.transcript import H, u64be
@@ -166,7 +166,7 @@ def pack(
     if settings.options.data:  # without a network, it is not known whether a grant needs these options
         settings = exactly(folder, settings)
     about = describe(to, owner, "job", settings.classification, settings.export_control, settings.regions)
-    header = make_header(replace(about, layout="job"), root, to, owner.identity)
+    header = make_job_header(about, root, to, owner.identity)
     settings = replace(settings, options=replace(settings.options, sealed_key=header.encoded))
     prepared = prepare(
         owner,

@@ -37,7 +37,7 @@ from keyquorum.legacy.receipts import require_receipts
 from keyquorum_core.changes.owners import ListedService
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.datasets.header import make_header
+from keyquorum_core.datasets.header import make_job_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, within
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
@@ -419,7 +419,7 @@ def _pack(folder: JobFolder, to: SealingKey, owner: LoadedKeys, now: int, until:
         raise wrong("until", "a time in the next 365 days", f"{utc(until)} UTC")
     settings, root, subjects = folder.settings, secrets.token_bytes(32), folder.subjects()
     about = describe(to, owner, "service", settings.classification, settings.export_control, settings.regions)
-    header = make_header(replace(about, layout="job"), root, to, owner.identity)
+    header = make_job_header(about, root, to, owner.identity)
     settings = replace(
         settings,
         options=replace(settings.options, sealed_key=header.encoded),

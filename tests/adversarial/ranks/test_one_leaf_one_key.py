@@ -1,0 +1,80 @@
+"""A thief of an owner's key and the coordinator send one request and its leaf again, with the header of another job."""
+
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from keyquorum.cluster.progress import silent
+from keyquorum.data.key_requests import make_request
+from keyquorum.jobs import submit
+from keyquorum.jobs.folders.folder import read_folder
+from keyquorum.jobs.packed.packing import PackedJob, pack
+from keyquorum.jobs.services.folder import read_service
+from keyquorum.jobs.services.methods import _pack
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.parts import DataInput, Parts
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.manifest import peek_manifest
+from keyquorum_core.operators.roster import RELEASE
+from keyquorum_core.release.protocol import Leaf, open_share
+from tests.support.agents import describe
+from tests.support.client_world import job_folder
+from tests.support.custodian import build_committee
+from tests.support.data_sets import FIVE, key_request, sealing_key_of
+from tests.support.scenes import gate, transitions
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    committee = build_committee(tmp_path_factory.mktemp("cluster"), FIVE, {"at_least": 3}, quota=1)
+    committee.open_all()
+    committee.generate()
+    to = sealing_key_of(committee)
+    transitions.next_roster(committee, oldest_release=RELEASE)
+    transitions.vouch(committee)
+    yield committee, to
+    committee.close()
+
+
+def packed_header(site, folder):
+    committee, to = site
+    out = folder.with_suffix(".kqj")
+    pack(read_folder(job_folder(folder)), out, to, committee.owner, None, silent, folder.with_suffix(".key"))
+    with out.open("rb") as file:
+        return DataSetHeader.open(PackedJob.open(file, None).manifest.options.sealed_key)
+
+
+def opened(committee, request):
+    parts, leaf_hash = Parts(request.data), Leaf.parse(request.leaf).hash()
+    for node in committee.nodes.values():
+        answer = node.gate.release(request)
+        parts.add(open_share(answer, committee.owner.recipient, leaf_hash, committee.quorum, with_parts=True).parts)
+    return parts.key(0)
+
+
+def test_a_leaf_opens_only_one_packed_job(site, tmp_path):
+    committee, owner = site[0], site[0].owner
+    first, second = (packed_header(site, tmp_path / name) for name in "ab")
+    asked = make_request(
+        owner, owner.recipient, key_id="key-1", epoch=1, purpose="data", name=first.digest,
+        classification=first.description.classification, export_control="", now=int(committee.clock()),
+    )  # fmt: skip
+    request = key_request(committee, asked, owner)
+    assert opened(committee, replace(request, data=(DataInput(first.encoded),)))
+    gate.refused(committee.nodes["ch-1"], replace(request, data=(DataInput(second.encoded),)), "data", Reason.DIGEST)
+
+
+async def test_each_job_of_a_member_has_its_own_digest(site, tmp_path, monkeypatch):
+    committee, to = site
+    monkeypatch.setattr(submit, "sealing_key_of", AsyncMock(return_value=to))
+    session, folder = Mock(unlocked=AsyncMock(return_value=committee.owner)), read_folder(job_folder(tmp_path / "job"))
+    made = [await submit.seal_for_team(session, Mock(), folder.settings) for _ in range(2)]
+    assert len({DataSetHeader.open(settings.options.sealed_key).digest for _, settings, _ in made}) == 2
+
+
+def test_each_service_has_its_own_digest(site, tmp_path):
+    committee, to = site
+    folder, now = read_service(describe(tmp_path / "service", "web")), int(committee.clock())
+    made = [peek_manifest(_pack(folder, to, committee.owner, now, now + 3600)[0]) for _ in range(2)]
+    assert len({DataSetHeader.open(each.options.sealed_key).digest for each in made}) == 2
