@@ -6,6 +6,7 @@ the rest for every request. The owner of a job knows the job's key, so it never 
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -18,15 +19,17 @@ from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import DATA_PURPOSE, Manifest
 from keyquorum_core.release.key_request import KeyRequest
+from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.keys.data_epochs import DataEpochs
 from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.keys.from_token import Computed
 from keyquorum_custodian.keys.sealing_keys import open_parts
+from keyquorum_custodian.release.leaf import LEAF_SKEW
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.control import Control
 
-__all__ = ["NO_DATA", "Data", "DataSets"]
+__all__ = ["NO_DATA", "Data", "DataSets", "OpenedKeys"]
 
 _KEPT: Final = 32
 
@@ -214,3 +217,24 @@ class DataSets:
         epochs = ((self._epochs.in_use(header), header) for header, _ in data.sets)
         parts = [open_parts(each, header, computed) if isinstance(each, HeldEpoch) else {} for each, header in epochs]
         return encode_parts(data.digest, parts)
+
+
+class OpenedKeys:
+    """The header that each leaf has opened for an owner, while the gate still accepts that leaf's time.
+
+    A key request names only a digest, and release 0.2 gave the sealed keys of many jobs the same one."""
+
+    def __init__(self) -> None:
+        self._opened: OrderedDict[bytes, tuple[bytes, int]] = OrderedDict()
+
+    def require_same(self, leaf_hash: bytes, data: Data) -> None:
+        """Raises ``LEAF`` if this leaf has opened another header."""
+        if leaf_hash in self._opened and self._opened[leaf_hash][0] != data.digest:
+            raise RefusedError(Reason.LEAF, "this ledger entry has already opened the key of another job")
+
+    def note(self, leaf: Leaf, leaf_hash: bytes, data: Data, now: int) -> None:
+        if leaf.recipient != "owner" or all(header.description.layout != "job" for header, _ in data.sets):
+            return
+        while self._opened and next(iter(self._opened.values()))[1] < now:
+            self._opened.popitem(last=False)
+        self._opened[leaf_hash] = data.digest, leaf.time + LEAF_SKEW

@@ -66,7 +66,7 @@ from keyquorum_custodian.ledger.witness import NOWHERE, CheckpointUpdate, Inclus
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.approvals import Approvers
-from keyquorum_custodian.release.data_sets import Data, DataSets
+from keyquorum_custodian.release.data_sets import Data, DataSets, OpenedKeys
 from keyquorum_custodian.release.delegates import Delegates, require_allowed
 from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, FirstLeaf, JobStarts
 from keyquorum_custodian.release.leaf import LEAF_SKEW, check_names_recipient, check_names_request, check_size
@@ -222,6 +222,7 @@ class Gate:
         self._rights = Rights(reader.changes, self.revoked_grants)
         self._data_epochs = DataEpochs(custodian_id, epochs, restore_state, reader.changes)
         self._data_sets = DataSets(control, self._data_epochs, self._rights)
+        self._opened_keys = OpenedKeys()
 
     def release(self, request: ReleaseRequest) -> Answer:
         """Check a request and return this custodian's share, sealed to the recipient and signed.
@@ -611,6 +612,8 @@ class Gate:
         case.data = self._data_sets.read(
             verified.manifest, verified.subject, case.request.data, to_worker=worker is not None
         )
+        # A coordinator could send one request and its leaf again, each time with the header of another job.
+        self._opened_keys.require_same(case.leaf_hash, case.data)
         if isinstance(verified.manifest, KeyRequest) and not case.data.sets:
             # Such a key depends on the owner's name alone, and a later identity can have the same name.
             was_absent = self.custodian_id in case.epoch.facts.absent
@@ -740,6 +743,7 @@ class Gate:
                     revoked="",
                 )
                 self._leases.grant(lease, case.appraisal)
+        self._opened_keys.note(case.leaf, case.leaf_hash, case.data, case.now)
         return group, new and case.counted
 
 

@@ -12,7 +12,7 @@ from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.packed.packing import PackedJob, pack
 from keyquorum.jobs.services.folder import read_service
 from keyquorum.jobs.services.methods import _pack
-from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.header import DataSetHeader, make_header, make_job_header
 from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import peek_manifest
@@ -27,7 +27,7 @@ from tests.support.scenes import gate, transitions
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    committee = build_committee(tmp_path_factory.mktemp("cluster"), FIVE, {"at_least": 3}, quota=1)
+    committee = build_committee(tmp_path_factory.mktemp("cluster"), FIVE, {"at_least": 3}, quota=2)
     committee.open_all()
     committee.generate()
     to = sealing_key_of(committee)
@@ -53,7 +53,13 @@ def opened(committee, request):
     return parts.key(0)
 
 
-def test_a_leaf_opens_only_one_packed_job(site, tmp_path):
+def header_of_release_2(about, root, to, owner):
+    return make_header(replace(about, layout="job"), root, to, owner)
+
+
+@pytest.mark.parametrize(("make", "reason"), [(make_job_header, Reason.DIGEST), (header_of_release_2, Reason.LEAF)])
+def test_a_leaf_opens_only_one_packed_job(site, tmp_path, monkeypatch, make, reason):
+    monkeypatch.setattr("keyquorum.jobs.packed.packing.make_job_header", make)
     committee, owner = site[0], site[0].owner
     first, second = (packed_header(site, tmp_path / name) for name in "ab")
     asked = make_request(
@@ -61,8 +67,9 @@ def test_a_leaf_opens_only_one_packed_job(site, tmp_path):
         classification=first.description.classification, export_control="", now=int(committee.clock()),
     )  # fmt: skip
     request = key_request(committee, asked, owner)
-    assert opened(committee, replace(request, data=(DataInput(first.encoded),)))
-    gate.refused(committee.nodes["ch-1"], replace(request, data=(DataInput(second.encoded),)), "data", Reason.DIGEST)
+    key = opened(committee, replace(request, data=(DataInput(first.encoded),)))
+    gate.refused(committee.nodes["ch-1"], replace(request, data=(DataInput(second.encoded),)), "data", reason)
+    assert opened(committee, replace(request, data=(DataInput(first.encoded),))) == key
 
 
 async def test_each_job_of_a_member_has_its_own_digest(site, tmp_path, monkeypatch):
