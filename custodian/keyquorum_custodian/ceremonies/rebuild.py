@@ -249,6 +249,8 @@ class Rebuilding:
         seat = self._seat
         recipient = await seat.work(RecipientKey.generate, plan.suite) if plan.target == seat.me else None
         answer = await self._request(plan, recipient) if recipient is not None else b""
+        # An erasure does not wait for this step. A key that is stored after it would open recorded gifts for good.
+        seat.changes.require_not_erased(plan.key_id, plan.epoch)
         with seat.keystore.transaction():
             if recipient is not None:
                 seat.keystore.save_ceremony_key(row.ceremony_id, recipient)
@@ -297,6 +299,8 @@ class Rebuilding:
         if not shared_indices(plan.quorum, seat.me, plan.target):
             raise refused(f"{seat.me} shares no seeds with the custodian to be rebuilt", [seat.me])
         statement, sealed = await seat.work(self._gift, plan, plain(await seat.seeds(epoch)), to)
+        # The epoch could have been destroyed while its seeds were sealed.
+        seat.changes.require_not_erased(plan.key_id, plan.epoch)
         with seat.keystore.transaction():
             seat.keystore.move_ceremony(ceremony_id, State.GIVEN, seat.now())
             seat.keystore.save_answer(ceremony_id, Step.GIVE, wanted, _encode_gift(statement, sealed))
