@@ -160,8 +160,7 @@ def test_without_checks_of_repeated_messages_it_finds_seeds_given_to_a_stranger(
     check = Steps._check_step
 
     async def check_first_time_only(self, row, *others):
-        if row.state is not Stage.GIVEN:
-            await check(self, row, *others)
+        return self._seat if row.state is Stage.GIVEN else await check(self, row, *others)
 
     monkeypatch.setattr(Rebuilding, "give", give)
     monkeypatch.setattr(Steps, "_check_step", check_first_time_only)

@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
@@ -37,6 +38,9 @@ from keyquorum_custodian.trust.approvals import Approvals, category
 
 __all__ = ["Ceremonies", "Proposed", "SealedPart", "Shared", "Steps"]
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 
 @dataclass(frozen=True, slots=True)
 class Proposed:
@@ -59,8 +63,8 @@ class Proposed:
 class Steps:
     """The steps of all ceremonies, as coroutines. Releases can run while a step waits for ``seat.work``.
 
-    Used from the keystore's thread. Only one step for a key runs at a time, so that facts which a step has checked do
-    not change while it waits.
+    Used from the keystore's thread. Only one step for a key runs at a time. The ledger does not wait for its turn, so
+    a step repeats checks after each wait (:meth:`_rechecking`).
 
     Every message is checked against the current roster, date, keystore, policies of this custodian and approval of its
     operator. A repeated request gets the stored answer, as long as the roster is the same.
@@ -81,8 +85,21 @@ class Steps:
             lock = self._turns[key_id] = asyncio.Lock()
         return lock
 
-    def _making(self, kind: Kind, unsigned: bool) -> Making:
-        return Making(self._seat, bound=is_bound(kind, self._seat.roster), unsigned=unsigned)
+    def _rechecking(self, plan: CeremonyPlan, signers: Sequence[str]) -> CeremonySeat:
+        """The seat for a step of a checked plan. Its ``work`` raises if the plan was stopped meanwhile."""
+        seat, changes = self._seat, self._seat.changes
+
+        async def work(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+            before = changes.history, changes.decided_size
+            result = await seat.work(function, *args, **kwargs)
+            # The coordinator could keep the thread busy until the target's keys are replaced, or the plan is cancelled.
+            self._check_standing(plan, known=True)
+            if (changes.history, changes.decided_size) != before:
+                # A certificate does not name the policy, so it would count under a stricter one.
+                self._own_policy.check(plan, signers)
+            return result
+
+        return replace(seat, work=work)
 
     # -- propose ---------------------------------------------------------------------------------------------------
 
@@ -147,11 +164,11 @@ class Steps:
             raise RefusedError(Reason.CEREMONY, "another ceremony has had this id", actual=plan.ceremony_id)
         await self._require_approval(plan, _row(ordered, State.PENDING), fresh=fresh)
         self._require_current(plan)
-        row = _row(ordered, State.PROPOSED)
+        row, seat = _row(ordered, State.PROPOSED), self._rechecking(plan, ordered.signers)
         if plan.kind in MAKING:
-            answer = await self._making(plan.kind, unsigned).propose(row, plan, fresh=fresh)
+            answer = await _making(seat, plan.kind, unsigned).propose(row, plan, fresh=fresh)
         elif plan.kind in REBUILDING:
-            answer = await self._rebuilding.propose(row, plan, fresh=fresh)
+            answer = await Rebuilding(seat).propose(row, plan, fresh=fresh)
         else:
             answer = self._destroying.propose(row, plan, fresh=fresh)
         return Proposed(plan.ceremony_id, answer)
@@ -174,7 +191,7 @@ class Steps:
     async def _proposed_before(self, row: CeremonyRow, stored: bytes, unsigned: bool) -> Proposed:
         plan = self._seat.in_force(row)
         if plan.kind in MAKING:
-            making = self._making(plan.kind, unsigned)
+            making = _making(self._seat, plan.kind, unsigned)
             return Proposed(row.ceremony_id, await making.key_again(stored), making.went_by(row))
         if plan.kind in REBUILDING and row.state is State.PROPOSED:
             return Proposed(row.ceremony_id, await self._rebuilding.repeat(row, plan))
@@ -274,20 +291,20 @@ class Steps:
 
     async def share(self, ceremony_id: str, keys: list[bytes], unsigned: bool = False) -> Shared:
         """See :meth:`Making.share`."""
-        async with self._step(ceremony_id, MAKING, Step.SHARE) as kind:
-            return await self._making(kind, unsigned).share(ceremony_id, keys)
+        async with self._step(ceremony_id, MAKING, Step.SHARE) as (seat, kind):
+            return await _making(seat, kind, unsigned).share(ceremony_id, keys)
 
     async def deliver(
         self, ceremony_id: str, headers: list[bytes], parts: list[SealedPart], unsigned: bool = False
     ) -> bytes:
         """See :meth:`Making.deliver`."""
-        async with self._step(ceremony_id, MAKING, Step.DELIVER) as kind:
-            return await self._making(kind, unsigned).deliver(ceremony_id, headers, parts)
+        async with self._step(ceremony_id, MAKING, Step.DELIVER) as (seat, kind):
+            return await _making(seat, kind, unsigned).deliver(ceremony_id, headers, parts)
 
     async def confirm(self, ceremony_id: str, commitments: list[bytes], unsigned: bool = False) -> bytes:
         """See :meth:`Making.confirm`."""
-        async with self._step(ceremony_id, MAKING, Step.CONFIRM) as kind:
-            return await self._making(kind, unsigned).confirm(ceremony_id, commitments)
+        async with self._step(ceremony_id, MAKING, Step.CONFIRM) as (seat, kind):
+            return await _making(seat, kind, unsigned).confirm(ceremony_id, commitments)
 
     async def activate(self, ceremony_id: str, certificate: bytes) -> None:
         """See :meth:`Making.activate`. There are no other checks: a complete certificate is final."""
@@ -297,13 +314,13 @@ class Steps:
 
     async def give(self, ceremony_id: str, request: bytes) -> tuple[bytes, bytes]:
         """See :meth:`Rebuilding.give`."""
-        async with self._step(ceremony_id, REBUILDING, Step.GIVE):
-            return await self._rebuilding.give(ceremony_id, request)
+        async with self._step(ceremony_id, REBUILDING, Step.GIVE) as (seat, _):
+            return await Rebuilding(seat).give(ceremony_id, request)
 
     async def restore(self, ceremony_id: str, certificate: bytes, gifts: Sequence[tuple[bytes, SealedPart]]) -> bytes:
         """See :meth:`Rebuilding.restore`."""
-        async with self._step(ceremony_id, REBUILDING, Step.RESTORE, certificate):
-            receipt = await self._rebuilding.restore(ceremony_id, certificate, gifts)
+        async with self._step(ceremony_id, REBUILDING, Step.RESTORE, certificate) as (seat, _):
+            receipt = await Rebuilding(seat).restore(ceremony_id, certificate, gifts)
             self.scrub()
             return receipt
 
@@ -322,9 +339,9 @@ class Steps:
     @contextlib.asynccontextmanager
     async def _step(
         self, ceremony_id: str, kinds: Collection[Kind], step: Step | None = None, certificate: bytes = b""
-    ) -> AsyncIterator[Kind]:
+    ) -> AsyncIterator[tuple[CeremonySeat, Kind]]:
         """Wait for the key's turn, and check that the ceremony may do this step now. A step with a stored answer is not
-        checked again. Yields the ceremony's kind.
+        checked again. Yields the step's seat and the ceremony's kind.
 
         Raises ``NOT_FOUND``, ``STATE``, and the errors of :meth:`propose`.
         """
@@ -338,15 +355,16 @@ class Steps:
                 actual=str(step or Step.ACTIVATE),
             )
         async with self._turn(row.key_id):
+            seat = self._seat
             if step is not None:
-                await self._check_step(self._seat.row(ceremony_id), step, certificate)
-            yield row.kind
+                seat = await self._check_step(seat.row(ceremony_id), step, certificate)
+            yield seat, row.kind
 
-    async def _check_step(self, row: CeremonyRow, step: Step, certificate: bytes) -> None:
+    async def _check_step(self, row: CeremonyRow, step: Step, certificate: bytes) -> CeremonySeat:
         # The step itself refuses cancelled and pending ceremonies, and finishes an erased one.
         left_to_step = row.state in (State.CANCELLED, State.PENDING, State.ERASED)
         if left_to_step or self._keystore.answer(row.ceremony_id, step) is not None:
-            return
+            return self._seat
         plan = self._seat.in_force(row)
         if plan.kind in REBUILDING and plan.target != self._seat.me:
             held = self._keystore.epoch(plan.key_id, plan.epoch)
@@ -355,6 +373,7 @@ class Steps:
         await self._check(plan, row.signers, certificate)
         await self._require_approval(plan, row)
         self._require_current(plan)
+        return self._rechecking(plan, row.signers)
 
     async def cancel(self, ceremony_id: str, cause: str = "") -> str:
         """Cancel a ceremony. Returns the state it was in, or ``unknown``. Raises ``STATE`` if it is too late to
@@ -443,6 +462,10 @@ class Ceremonies:
                 actual=f"{key_id[:64]} epoch {epoch}",
             )
         return row.certificate
+
+
+def _making(seat: CeremonySeat, kind: Kind, unsigned: bool) -> Making:
+    return Making(seat, bound=is_bound(kind, seat.roster), unsigned=unsigned)
 
 
 def _row(ordered: OrderedPlan, state: State) -> CeremonyRow:

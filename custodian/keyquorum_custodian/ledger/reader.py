@@ -104,13 +104,17 @@ class Reader:
             self._replaced_at = known, found
         return self._replaced_at[1]
 
+    def apply_pending(self) -> None:
+        """Call the listeners, unless all have applied what was read. Raises their errors."""
+        if self.changes.cluster_id and not self._told:
+            self._tell()
+            self._advance_time()
+
     def require_complete(self) -> None:
         """If the ledger decides, raises ``LEDGER_UNWITNESSED`` unless every accepted leaf was read, ``ROSTER`` for
         two rosters of one version, and ``LEDGER_ROLLBACK`` for a new log that waits for this custodian's admin."""
         # After a crash or a listener's error, a restriction could be read but not applied.
-        if self.changes.cluster_id and not self._told:
-            self._tell()
-            self._advance_time()
+        self.apply_pending()
         # The ledger's roster could withdraw what the installed one trusts.
         self.rivals.require_none()
         # An unread leaf could be a revocation.

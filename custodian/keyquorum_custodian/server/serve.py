@@ -250,6 +250,8 @@ class CustodianServer:
                 self._node.reader.settle()  # its admin may have approved a roster
                 if self._node.rosters.follow():
                     self._new_roster()
+            with self._reported("applying the ledger's changes"):
+                self._node.reader.apply_pending()  # a release may have delayed an erasure
             with self._reported("recording added owners"):
                 self._node.added_owners.look()
             with self._reported("checking waiting periods"):
