@@ -47,7 +47,7 @@ from keyquorum.jobs.outcomes.verify import (
 )
 from keyquorum.jobs.packed import packing as packed
 from keyquorum.jobs.queue import list_jobs, priority_of, require_name, require_priority
-from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, prepare, resources_of, seal_for_team, send
+from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, key_for_team, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
 from keyquorum.jobs.watching import events_of
@@ -188,13 +188,14 @@ class JobMethods:
         subjects, settings = await apart.plan(
             connection, owner, record, order.settings, order.report, provenance=bool(order.provenance)
         )
-        is_confirmed = True
+        new_key = None
         if owner.delegate is not None:
             await epoch.require_confirmed()  # with a new roster, an heir can turn out to be a delegate
             try:
-                root, settings, is_confirmed = await seal_for_team(self._session, record, settings)
+                new_key = await key_for_team(self._session, record)
             except ChangedError as error:
                 raise OutdatedError(error) from None
+            root = new_key.root
             owner = await self._session.unlocked("owner")  # with a workload's present token
         prepared = await asyncio.to_thread(
             prepare,
@@ -208,6 +209,7 @@ class JobMethods:
             not_before=order.start,
             not_after=order.end,
             provenance=order.provenance,
+            new_key=new_key,
         )
         job = prepared.binding.job_id
         request = pb.SubmitRequest(manifest=prepared.envelope, priority=priority_of(order.priority))
@@ -220,7 +222,7 @@ class JobMethods:
         except KeyquorumError as error:
             error.details.setdefault("job", job)
             raise
-        if is_confirmed:
+        if new_key is None or new_key.to.confirmed:
             return made
         return replace(made, confirmed=False, doubt="too few custodians have signed the same sealing key")
 

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 
 from keyquorum.cluster.arguments import wrong
@@ -26,7 +26,8 @@ from keyquorum.jobs.folders.folder import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.datasets.header import make_job_header
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.candidates import Candidate
@@ -38,6 +39,7 @@ from keyquorum_core.job.manifest import (
     Subject,
     job_id,
     payload,
+    sealed_for,
     sign_manifest,
     subject,
 )
@@ -50,11 +52,12 @@ from keyquorum_runtime.timestamps import between, moment
 
 __all__ = [
     "DEFAULT_WINDOW",
+    "KeyToSeal",
     "PreparedJob",
+    "key_for_team",
     "prepare",
     "read_statements",
     "resources_of",
-    "seal_for_team",
     "send",
 ]
 
@@ -71,6 +74,22 @@ class PreparedJob:
     binding: JobBinding
 
 
+@dataclass(frozen=True, slots=True)
+class KeyToSeal:
+    """A new SECRET ``root`` for a packed job, a delegate's job or a service, and how to seal it."""
+
+    to: SealingKey
+    name: str
+    root: bytes = field(default_factory=lambda: secrets.token_bytes(32), repr=False)
+
+    def seal_into(self, manifest: Manifest, owner: LoadedKeys) -> Manifest:
+        """The manifest with its ``sealed_key``. Custodians refuse the key after any further change of the manifest."""
+        about = describe(self.to, owner, self.name, manifest.classification, manifest.export_control, manifest.regions)
+        about = replace(about, layout="job", body_sha256=sealed_for(manifest))
+        header = make_header(about, self.root, self.to, owner.identity)
+        return replace(manifest, options=replace(manifest.options, sealed_key=header.encoded))
+
+
 def prepare(
     owner: LoadedKeys,
     settings: JobSettings,
@@ -83,6 +102,7 @@ def prepare(
     not_after: int | None,
     provenance: Sequence[Path] = (),
     suite: str = "",
+    new_key: KeyToSeal | None = None,
 ) -> PreparedJob:
     """Make and sign the job's manifest. ``suite`` is that of the epoch; workers use the same.
 
@@ -120,6 +140,8 @@ def prepare(
         options=replace(settings.options, delegate=owner.delegate),
         provenance=read_statements(provenance, owner, subjects),
     )
+    if new_key is not None:
+        manifest = new_key.seal_into(manifest, owner)
     data = payload(manifest)
     return PreparedJob(
         manifest,
@@ -128,13 +150,10 @@ def prepare(
     )
 
 
-async def seal_for_team(session: Session, record: KeyRecord, settings: JobSettings) -> tuple[bytes, JobSettings, bool]:
-    """A SECRET key for a delegate's job, the settings with it sealed, and whether the sealing key is confirmed."""
+async def key_for_team(session: Session, record: KeyRecord) -> KeyToSeal:
+    """A new key for a delegate's job."""
     to, owner = await sealing_key_of(session, record), await session.unlocked("owner")
-    labels = settings.classification, settings.export_control, settings.regions
-    about, root = describe(to, owner, owner.identity.public.fingerprint, *labels), secrets.token_bytes(32)
-    header = await asyncio.to_thread(make_job_header, about, root, to, owner.identity)
-    return root, replace(settings, options=replace(settings.options, sealed_key=header.encoded)), to.confirmed
+    return KeyToSeal(to, owner.identity.public.fingerprint)
 
 
 def _check_window(start: int, end: int, now: int) -> None:

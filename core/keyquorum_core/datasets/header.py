@@ -50,7 +50,6 @@ __all__ = [
     "Description",
     "Sealed",
     "make_header",
-    "make_job_header",
     "seal_key",
     "sign_header",
 ]
@@ -244,12 +243,6 @@ def sign_header(description: Description, sealed: Sealed, owner: Identity) -> Da
 def make_header(description: Description, body_key: bytes, to: SealingKey, owner: Identity) -> DataSetHeader:
     """Seals ``body_key`` (32 bytes) to an epoch, with new random parts. ``owner`` signs the header."""
     return sign_header(description, seal_key(description, body_key, to), owner)
-
-
-def make_job_header(description: Description, root: bytes, to: SealingKey, owner: Identity) -> DataSetHeader:
-    """As :func:`make_header`, for the key of a packed job, a delegate's job or a service."""
-    # A key request names only the digest. With equal digests, one leaf would open the keys of many jobs.
-    return make_header(replace(description, layout="job", body_sha256=secrets.token_hex(32)), root, to, owner)
 
 
 def _binding(digest: str, key_id: str, epoch: int) -> bytes:

@@ -47,6 +47,7 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, is_printable
 from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.job.attachments import SOFTWARE, ZSTD_SUFFIX
@@ -94,6 +95,7 @@ __all__ = [
     "parse",
     "payload",
     "peek_manifest",
+    "sealed_for",
     "sign_manifest",
     "sign_result",
     "subject",
@@ -339,6 +341,12 @@ def payload(manifest: Manifest) -> bytes:
             next_step="Pack small files into one archive file in the bundle.",
         )
     return out
+
+
+def sealed_for(manifest: Manifest) -> str:
+    """The ``body_sha256`` in the header of this job's sealed key. It covers all of the manifest but that header."""
+    rest = replace(manifest, options=replace(manifest.options, sealed_key=b"-"))
+    return H("keyquorum/v1/sealed-for", payload(rest)).hex()
 
 
 def parse(data: bytes) -> Manifest:

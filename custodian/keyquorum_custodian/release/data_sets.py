@@ -17,7 +17,7 @@ from keyquorum_core.datasets.grant import Grant, needs_grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest, job_inputs
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.manifest import DATA_PURPOSE, Manifest
+from keyquorum_core.job.manifest import DATA_PURPOSE, Manifest, sealed_for
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.revocations import Revocations
@@ -32,6 +32,7 @@ from keyquorum_custodian.trust.control import Control
 __all__ = ["NO_DATA", "Data", "DataSets", "OpenedKeys"]
 
 _KEPT: Final = 32
+_ANY_JOB: Final = "0" * 64  # release 0.2 did not say for which job it sealed a key
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +94,11 @@ def _read_packed_key(signed: Manifest, given: DataInput) -> DataSetHeader:
         # A delegate could do the same with a colleague's job. The parts open only under their own description.
         _require(Reason.DELEGATION, "signer", expected=signed.signer.fingerprint, actual=header.description.name)
     _require_labels(signed, header)
+    # Policies and auditors would see another epoch than the one whose seeds open the key.
+    _require(Reason.EPOCH, "epoch", expected=signed.epoch, actual=header.epoch)
+    if header.description.body_sha256 != _ANY_JOB:
+        # A thief of the signer's key could copy the header of a revoked job. The leaf would name only the new job.
+        _require(Reason.WRONG_JOB, "job", expected=sealed_for(signed), actual=header.description.body_sha256)
     return header
 
 

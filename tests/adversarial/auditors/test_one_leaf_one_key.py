@@ -12,7 +12,7 @@ from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.packed.packing import PackedJob, pack
 from keyquorum.jobs.services.folder import read_service
 from keyquorum.jobs.services.methods import _pack
-from keyquorum_core.datasets.header import DataSetHeader, make_header, make_job_header
+from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import peek_manifest
@@ -53,13 +53,10 @@ def opened(committee, request):
     return parts.key(0)
 
 
-def header_of_release_2(about, root, to, owner):
-    return make_header(replace(about, layout="job"), root, to, owner)
-
-
-@pytest.mark.parametrize(("make", "reason"), [(make_job_header, Reason.DIGEST), (header_of_release_2, Reason.LEAF)])
-def test_a_leaf_opens_only_one_packed_job(site, tmp_path, monkeypatch, make, reason):
-    monkeypatch.setattr("keyquorum.jobs.packed.packing.make_job_header", make)
+@pytest.mark.parametrize(("of_release_2", "reason"), [(False, Reason.DIGEST), (True, Reason.LEAF)])
+def test_a_leaf_opens_only_one_packed_job(site, tmp_path, monkeypatch, of_release_2, reason):
+    if of_release_2:
+        monkeypatch.setattr(submit, "sealed_for", lambda _: "0" * 64)
     committee, owner = site[0], site[0].owner
     first, second = (packed_header(site, tmp_path / name) for name in "ab")
     asked = make_request(
@@ -72,12 +69,12 @@ def test_a_leaf_opens_only_one_packed_job(site, tmp_path, monkeypatch, make, rea
     assert opened(committee, replace(request, data=(DataInput(first.encoded),))) == key
 
 
-async def test_each_job_of_a_member_has_its_own_digest(site, tmp_path, monkeypatch):
+async def test_each_job_of_a_member_has_its_own_digest(site, monkeypatch):
     committee, to = site
     monkeypatch.setattr(submit, "sealing_key_of", AsyncMock(return_value=to))
-    session, folder = Mock(unlocked=AsyncMock(return_value=committee.owner)), read_folder(job_folder(tmp_path / "job"))
-    made = [await submit.seal_for_team(session, Mock(), folder.settings) for _ in range(2)]
-    assert len({DataSetHeader.open(settings.options.sealed_key).digest for _, settings, _ in made}) == 2
+    key = await submit.key_for_team(Mock(unlocked=AsyncMock(return_value=committee.owner)), Mock())
+    made = [key.seal_into(committee.manifest(), committee.owner) for _ in range(2)]
+    assert len({DataSetHeader.open(each.options.sealed_key).digest for each in made}) == 2
 
 
 def test_each_service_has_its_own_digest(site, tmp_path):

@@ -10,11 +10,10 @@ import asyncio
 import hashlib
 import logging
 import os
-import secrets
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -25,7 +24,6 @@ from keyquorum.cluster.files.streams import open_file, writing
 from keyquorum.cluster.keys import MadeFor
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import ProgressCallback
-from keyquorum.data.sealed.sealing import describe
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.code import exactly
 from keyquorum.jobs.folders.folder import JobFolder
@@ -37,12 +35,11 @@ from keyquorum.jobs.outcomes.results import Result, fetch_result
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome, open_job, verify_outcome
 from keyquorum.jobs.packed.committee import fetch_committee, open_committee
 from keyquorum.jobs.packed.sections import Section, framed, read_sections
-from keyquorum.jobs.submit import prepare
+from keyquorum.jobs.submit import KeyToSeal, prepare
 from keyquorum.jobs.transfer import download, upload
 from keyquorum_core.crypto.hpke import seal, suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.header import make_job_header
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.transcript import H, u64be
@@ -161,13 +158,10 @@ def pack(
 
     The owner's copy of the job's key goes to the new file ``own_key``; by default it is in the user's state folder.
     """
-    settings, root = with_digests(folder.settings, {}), secrets.token_bytes(32)
+    settings, new_key = with_digests(folder.settings, {}), KeyToSeal(to, "job")
     subjects = folder.subjects(progress=progress)
     if settings.options.data:  # without a network, it is not known whether a grant needs these options
         settings = exactly(folder, settings)
-    about = describe(to, owner, "job", settings.classification, settings.export_control, settings.regions)
-    header = make_job_header(about, root, to, owner.identity)
-    settings = replace(settings, options=replace(settings.options, sealed_key=header.encoded))
     prepared = prepare(
         owner,
         settings,
@@ -178,8 +172,9 @@ def pack(
         not_before=None,
         not_after=not_after,
         suite=suite_of(to.publics[0]),
+        new_key=new_key,
     )
-    job, key = prepared.binding, prepared.binding.key_from(root)
+    job, key = prepared.binding, prepared.binding.key_from(new_key.root)
     bundle = EncryptedFolder(folder, subjects, job.job_id, key.purpose_key("bundle"), progress)
     with closing(bundle), writing(out) as file:
         file.write(memoryview(JOB_MAGIC + u64be(bundle.size)))
@@ -189,7 +184,8 @@ def pack(
             file.write(memoryview(piece))
             done += len(piece)
         opening = Opening(job.job_id, key.key_check.hex(), bundle.sha256.hex(), bundle.size, confirmed=True)
-        _keep_own_key(own_key or _own_key_file(job.job_id), seal(owner.recipient.public, root, _own_info(job)))
+        own_copy = seal(owner.recipient.public, new_key.root, _own_info(job))
+        _keep_own_key(own_key or _own_key_file(job.job_id), own_copy)
         # The last section stays empty. With the key in it, a stolen key file would open the job without a release.
         for document in (prepared.envelope, opening.sign(owner.identity), b""):
             file.write(memoryview(framed(document)))

@@ -32,12 +32,11 @@ from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.services.folder import read_service
 from keyquorum.jobs.services.listing import ServiceListing, Version
 from keyquorum.jobs.services.record import EARLIER, ServiceRecord
-from keyquorum.jobs.submit import prepare
+from keyquorum.jobs.submit import KeyToSeal, prepare
 from keyquorum.legacy.receipts import require_receipts
 from keyquorum_core.changes.owners import ListedService
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.datasets.header import make_job_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, within
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
@@ -417,12 +416,10 @@ def _pack(folder: JobFolder, to: SealingKey, owner: LoadedKeys, now: int, until:
     """
     if not now < until <= now + MAX_SERVICE_LIFETIME - CLOCK_SKEW:
         raise wrong("until", "a time in the next 365 days", f"{utc(until)} UTC")
-    settings, root, subjects = folder.settings, secrets.token_bytes(32), folder.subjects()
-    about = describe(to, owner, "service", settings.classification, settings.export_control, settings.regions)
-    header = make_job_header(about, root, to, owner.identity)
+    settings, new_key, subjects = folder.settings, KeyToSeal(to, "service"), folder.subjects()
     settings = replace(
         settings,
-        options=replace(settings.options, sealed_key=header.encoded),
+        options=replace(settings.options, sealed_key=b"-"),  # until the rest of the manifest is known
         resources=replace(settings.resources, wall_seconds=min(until - now, MAX_LIFETIME)),
     )
     job = prepare(
@@ -436,9 +433,9 @@ def _pack(folder: JobFolder, to: SealingKey, owner: LoadedKeys, now: int, until:
         not_after=None,
         suite=suite_of(to.publics[0]),
     )
-    envelope = sign_manifest(replace(job.manifest, not_after=until), owner.identity)
+    envelope = sign_manifest(new_key.seal_into(replace(job.manifest, not_after=until), owner), owner.identity)
     binding = peek_request(envelope).binding()
-    key = binding.key_from(root).purpose_key("bundle")
+    key = binding.key_from(new_key.root).purpose_key("bundle")
     if PACKAGES_MOUNT in settings.options.data:  # the wheels stay subjects, but the data set carries them
         folder = replace(folder, files=tuple(file for file in folder.files if not file.name.startswith(SOFTWARE)))
     with closing(EncryptedFolder(folder, subjects, binding.job_id, key, silent)) as encrypted:
