@@ -349,3 +349,8 @@ def test_manifest_shaped_json_raises_only_our_errors(where: str, data: st.DataOb
     changed = json.dumps(tree, sort_keys=True, separators=(",", ":")).encode()
     with contextlib.suppress(KeyquorumError):
         assert m.payload(m.parse(changed)) == changed
+
+
+def test_the_digest_that_binds_a_sealed_key_is_that_of_the_spec():
+    job = m.parse(signed_vectors.load("manifest")["vectors"][0]["payload"])
+    assert m.sealed_for(job) == "ef090b6b804f20a8240aba43a8875799ac15b6ccf764a89d0072c020c5420a69"
