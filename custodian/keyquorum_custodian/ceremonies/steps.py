@@ -92,6 +92,8 @@ class Steps:
         async def work(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
             before = changes.history, changes.decided_size
             result = await seat.work(function, *args, **kwargs)
+            # The view could have become too old. This comes first, because it can accept a new log.
+            self._require_current(plan)
             # The coordinator could keep the thread busy until the target's keys are replaced, or the plan is cancelled.
             self._check_standing(plan, known=True)
             if (changes.history, changes.decided_size) != before:
@@ -233,7 +235,8 @@ class Steps:
         in_new_log = not changes.decided_size and len(changes.logs()) > 1
         # A false log could name a later epoch, so that a repair retires the real ones for good.
         is_early_repair = plan.kind in REBUILDING and plan.target == self._seat.me and not changes.decided_size
-        if not is_rotation and not is_early_repair and not (plan.kind is Kind.DESTROY and in_new_log):
+        is_gift = plan.kind in REBUILDING and plan.target != self._seat.me
+        if not (is_rotation or is_early_repair or is_gift or (plan.kind is Kind.DESTROY and in_new_log)):
             return
         try:
             # The coordinator could hide a stricter policy. Unlike an erasure, a certificate does not name it.

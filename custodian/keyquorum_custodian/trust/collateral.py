@@ -40,8 +40,12 @@ class KeptCollateral:
                 self._problem = f"the stored collateral is not used, so hosts can hide recent revocations: {error}"
 
     def take(self, envelope: bytes, in_ledger: InForce | None = None, later: Iterable[Roster] = ()) -> None:
-        """Verifies and stores a newer bundle, or raises the reason. ``in_ledger`` is the ledger's appointment.
-        ``later`` are its rosters that are not installed. It may run in another thread, one call at a time."""
+        """:meth:`verify` and :meth:`store`, without a wait between them."""
+        self.store(envelope, self.verify(envelope, in_ledger, later))
+
+    def verify(self, envelope: bytes, in_ledger: InForce | None, later: Iterable[Roster]) -> CollateralBundle:
+        """Returns a newer bundle, or raises the reason. ``in_ledger`` is the ledger's appointment.
+        ``later`` are its rosters that are not installed. It may run in another thread."""
         kept = self.bundle
         bundle = open_bundle(envelope, self._by, int(self._clock()), appointed_before=kept.appointment if kept else "")
         for roster in later:
@@ -59,6 +63,10 @@ class KeptCollateral:
         if kept is not None and in_ledger is not None and kept.appointment != in_ledger.digest:
             kept = None
         bundle.check_replaces(CUSTODIANS, kept.rank if kept else (0, 0))
+        return bundle
+
+    def store(self, envelope: bytes, bundle: CollateralBundle) -> None:
+        """Keeps a bundle that was verified against the present ledger and the stored bundle. Raises ``STORAGE``."""
         replace_file(self._path, envelope)
         self.bundle, self.digest, self._problem = bundle, hashlib.sha256(envelope).digest(), ""
 

@@ -63,6 +63,19 @@ def test_a_stricter_policy_stops_the_signature_on_a_certificate(five):
     assert node.keystore.signed_epoch("key-1") == 1
 
 
+@pytest.mark.parametrize("wait", ["_gift", "_agree"])
+def test_a_view_that_became_too_old_meanwhile_stops_the_step(five, wait):
+    ceremony = prepare(five)[0].propose() if wait == "_gift" else Make.rotate(five, "key-1").deliver()
+    node = five.nodes[GIVER]
+    five.clock.now = node.current_until - 5
+    steps = node.ceremonies.steps(during(wait, partial(setattr, five.clock, "now", node.current_until + 5)))
+    if wait == "_gift":
+        step = steps.give(ceremony.id, ceremony.propose().request)
+    else:
+        step = steps.confirm(ceremony.id, list(ceremony.commitments.values()))
+    refused(Reason.LEDGER_UNWITNESSED, at_once, step)
+
+
 @pytest.mark.parametrize("wait", ["peek_certificate", "endorse"])
 def test_an_epoch_that_was_retired_meanwhile_is_not_endorsed(committee, wait):
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)

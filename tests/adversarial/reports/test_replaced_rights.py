@@ -111,7 +111,7 @@ def test_one_request_gives_one_grant(room, monkeypatch):
     refused(Reason.STATE, again)
 
 
-@pytest.mark.parametrize("how", ["higher version", "lower version", "cut off", "undecided"])
+@pytest.mark.parametrize("how", ["higher version", "lower version", "cut off", "undecided", "during the call"])
 def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
     committee, thief, good = scene.committee, Identity.generate(), Identity.generate()
     operators, node = [each.identity for each in committee.operators], scene.node
@@ -120,12 +120,12 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
         made = peek_bulletin(appoint(key, operators, gate.START, version=version))
         return sign_bulletin(replace(made, cluster_id=committee.roster.cluster_id, replaces=replaces), operators)
 
-    def keep(key=None, appointment=b""):
+    def keep(key=None, appointment=b"", work=on_the_spot):
         bundle = sign_bundle(CUSTODIANS, {}, appointment, key, version=1, now=int(committee.clock())) if key else b""
         service = CollateralService(
             node.collateral,
             node.changes,
-            on_the_spot,
+            work,
             CollectorRegistry(),
             lambda: node.reader.require_current(int(committee.clock())),
         )
@@ -140,6 +140,17 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
         refused(Reason.LEDGER_UNWITNESSED, keep, thief, old)
         refused(Reason.LEDGER_UNWITNESSED, keep, good, new)
         show(committee)
+    elif how == "during the call":
+        waiting, stored = [new], node.config.collateral.read_bytes()
+
+        async def work(function, *arguments):
+            if waiting:
+                enter(committee, waiting.pop())
+            return function(*arguments)
+
+        committee.clock.now += 1
+        refused(Reason.ROLLBACK, keep, thief, old, work)
+        assert node.config.collateral.read_bytes() == stored
     else:
         enter(committee, new, names=names, cosigners=names)
     if how == "cut off":

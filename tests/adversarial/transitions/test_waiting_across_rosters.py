@@ -148,9 +148,17 @@ def test_documents_need_the_operators_of_the_decided_roster(cluster, how, admin)
 
 
 @lost_power
-def test_an_operator_who_has_lost_the_power_appoints_no_collateral_signer(committee, how):
+@pytest.mark.parametrize("during_the_call", [False, True])
+def test_an_operator_who_has_lost_the_power_appoints_no_collateral_signer(committee, how, during_the_call):
     node, signer, operators = committee.nodes["ch-1"], Identity.generate(), [committee.operator.identity]
-    service = CollateralService(node.collateral, node.changes, on_the_spot, CollectorRegistry(), lambda: None)
+    waiting = []
+
+    async def work(function, *arguments):
+        if waiting:
+            decide(committee, waiting.pop())
+        return function(*arguments)
+
+    service = CollateralService(node.collateral, node.changes, work, CollectorRegistry(), lambda: None)
 
     def bring(version):
         now = int(committee.clock())
@@ -160,7 +168,9 @@ def test_an_operator_who_has_lost_the_power_appoints_no_collateral_signer(commit
         asyncio.run(service.Keep(CollateralBundle(envelope=bundle), None))
 
     bring(1)
-    decide(committee, with_other_operators(committee, how))
+    waiting.append(with_other_operators(committee, how))
+    if not during_the_call:
+        decide(committee, waiting.pop())
     with pytest.raises(RefusedError, match="SIGNATURE"):
         bring(2)
 

@@ -8,6 +8,8 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry, Gauge
 
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.offload import Work
 from keyquorum_custodian.trust.collateral import KeptCollateral, decided_appointment
@@ -38,10 +40,22 @@ class CollateralService(CollateralKeeperServicer):
     async def Keep(self, request: pb.CollateralBundle, context: Any) -> pb.KeptCollateral:
         kept = self._kept
         if request.envelope:
-            # The coordinator could cut this custodian off from a new appointment.
-            self._require_current()
-            appointed = decided_appointment(self._changes)
-            await self._work(kept.take, request.envelope, appointed, self._changes.later_rosters())
+            await self._take(request.envelope)
             logger().info("collateral accepted", digest=kept.digest.hex())
         warnings = kept.signer_warnings(self._changes) + kept.warnings()
         return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=warnings)
+
+    async def _take(self, envelope: bytes) -> None:
+        kept = self._kept
+        while True:
+            signers, stored = self._signers(), kept.digest
+            bundle = await self._work(kept.verify, envelope, *signers)
+            # The coordinator could keep the thread busy until the signer is replaced, or a newer bundle is stored.
+            if (self._signers(), kept.digest) == (signers, stored):
+                kept.store(envelope, bundle)
+                return
+
+    def _signers(self) -> tuple[InForce | None, list[Roster]]:
+        # The coordinator could cut this custodian off from a new appointment.
+        self._require_current()
+        return decided_appointment(self._changes), self._changes.later_rosters()
