@@ -79,7 +79,7 @@ def _for_new_data(node: Node, request: pb.EndorseRequest) -> HeldEpoch:
     if epoch.policy.canary:
         raise RefusedError(Reason.CANARY, "no data can be sealed to a canary key", next_step="Use another key.")
     epoch.require_active()
-    # Whoever seals with a fingerprint asks no one which epoch is the newest.
+    # An owner who seals with a fingerprint does not ask which epoch is the newest.
     node.older_epochs.require_confirmed(epoch)
     return epoch
 
