@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from keyquorum.cluster.progress import RETURNED
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.job_name import open_name
@@ -124,6 +125,8 @@ class JobEvent:
 def in_words(event: JobEvent) -> str:
     """The event for a person who waits. A worker's steps after the attestation are details of that state."""
     state, detail = event.state, event.detail
+    if state == "ready" and event.error is not None:
+        return f"{RETURNED} {detail}: {event.error.message}"
     if state == "attesting" and detail.startswith("downloading"):
         return detail.replace("downloading: installing", "installing", 1)
     if state in ("attesting", "running", "uploading") and detail:

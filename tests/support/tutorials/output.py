@@ -24,6 +24,7 @@ _VARYING = {
 }
 _ON_A_SLOW_MACHINE = re.compile(
     r"warning: (?:the job's key is not confirmed|custodian \S+ did not take part): .*|it waits for .*"
+    r"|ready again: .*"
 )
 
 

@@ -15,6 +15,8 @@ from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cluster.files.keyfiles import create_keys
 from keyquorum.cluster.progress import Progress, Stage
+from keyquorum.jobs.job import JobEvent, in_words
+from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.client_world import PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
 
@@ -136,3 +138,12 @@ def test_the_command_hardens_its_own_process_before_it_reads_a_passphrase(tmp_pa
             [sys.executable, "-c", code, entry, *line], capture_output=True, text=True, timeout=60, check=False
         )
         assert done.stdout.splitlines()[-1].startswith(expected), done.stderr
+
+
+def test_an_owner_who_waits_learns_once_why_workers_return_the_job(capsys):
+    error = UnavailableError(Reason.NO_QUORUM, "c-1 and c-2 are away")
+    attempt = JobEvent(2, 0, "claimed", "by w-1"), JobEvent(3, 0, "ready", "worker w-1 could not run it", error)
+    with bars() as report:
+        for event in (JobEvent(1, 0, "ready", ""), *attempt, *attempt):
+            report(Progress(Stage.WAIT, event.sequence, 0, in_words(event)))
+    assert capsys.readouterr().err == "ready again: worker w-1 could not run it: c-1 and c-2 are away\n"

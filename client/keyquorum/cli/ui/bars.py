@@ -1,4 +1,4 @@
-"""Progress bars on standard error, if it is a terminal. Otherwise only the reasons why a transfer waits are written."""
+"""Progress bars on standard error, if it is a terminal. Otherwise only the reasons for waiting are written."""
 
 from __future__ import annotations
 
@@ -53,10 +53,10 @@ def bars() -> Iterator[ProgressCallback]:
         console=Console(stderr=True),
     ) as display:
         tasks: dict[str, TaskID] = {}
-        say_who_must_approve = _reasons()  # a bar would cut the command off
+        say_why = _reasons()  # a bar would cut these off
 
         def report(progress: Progress) -> None:
-            say_who_must_approve(progress)
+            say_why(progress)
             stage = str(progress.stage)
             bar = f"{stage} {progress.part}".rstrip()
             if bar not in tasks:
@@ -78,14 +78,14 @@ def bars() -> Iterator[ProgressCallback]:
 
 
 def _reasons(*stages: str) -> ProgressCallback:
-    """Prints the details of these stages, and who must approve a ceremony."""
-    from keyquorum.cluster.progress import APPROVAL
+    """Prints the details of these stages, who must approve a ceremony, and why a worker has returned a job."""
+    from keyquorum.cluster.progress import APPROVAL, RETURNED
 
     last = ""
 
     def report(progress: Progress) -> None:
         nonlocal last
-        waits = str(progress.stage) in stages or progress.detail.startswith(APPROVAL)
+        waits = str(progress.stage) in stages or progress.detail.startswith((APPROVAL, RETURNED))
         if waits and progress.detail not in ("", last):
             last = progress.detail
             note(last)
