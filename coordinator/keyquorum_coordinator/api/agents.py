@@ -112,11 +112,13 @@ class AgentsService(rpc.ServicesServicer):
         await self._database.write(
             partial(places.take_place, job.job_id, agent, self._now(), reports=request.reports, listening=listening)
         )
-        rules, is_leased = await job_requests.releases.rules(job), False
+        releases, is_leased = job_requests.releases, False
         until = self._now() + facts_of(job).manifest.service.lease_seconds
         verdicts, shares, refusals = Verdicts(job, asked.evidence), set[str](), dict[str, str]()
         try:
-            async with aclosing(job_requests.releases.to_worker(job, asked.evidence, asked.presentation)) as answers:
+            data = await releases.grants.inputs(facts_of(job).manifest)
+            rules = await releases.rules_with(job, data)
+            async with aclosing(releases.to_worker(job, asked.evidence, asked.presentation, data=data)) as answers:
                 async for shown, arrival in answers:
                     job_requests.denials.hear(job, shown.leaf, arrival)
                     verdicts.hear(arrival)

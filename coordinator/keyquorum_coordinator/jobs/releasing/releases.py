@@ -193,12 +193,13 @@ class Releases:
         presentation: bytes,
         ranks: tuple[str, ...] = (),
         *,
+        data: Sequence[pb.DataInput] | None = None,
         late: Callable[[bytes, Arrival], None] | None = None,
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """As :meth:`to_owner`, for the worker that holds the job. Custodians verify its signed ``presentation``.
 
-        ``late`` is as for :meth:`of_key`. Also raises for a malformed evidence document, and for a presentation that is
-        too large."""
+        ``data`` is from :meth:`Grants.inputs`, if the caller has it already. ``late`` is as for :meth:`of_key`. Also
+        raises for a malformed evidence document, and for a presentation that is too large."""
         facts = facts_of(job)
         document = EvidenceDocument.parse(evidence)
         if len(presentation) > MAX_PRESENTATION:
@@ -208,7 +209,8 @@ class Releases:
                 expected=f"at most {MAX_PRESENTATION} bytes",
                 actual=len(presentation),
             )
-        data = await self.grants.inputs(facts.manifest)
+        if data is None:
+            data = await self.grants.inputs(facts.manifest)
         leaf = self._leaf(
             job,
             facts.manifest_sha256,
@@ -228,7 +230,7 @@ class Releases:
         await self._show_start(job, request)
 
         async def may_spend() -> bool:
-            rules = [quorum, *await self._rules_of_data(data)]
+            rules = await self.rules_with(job, data)
             return await lacks_only_runs(await self._witnesses.release(entry, request, quorum), rules)
 
         has_begun = job.state not in (JobState.CLAIMED, JobState.ATTESTING)
@@ -369,14 +371,15 @@ class Releases:
 
     async def rules(self, job: StoredJob) -> list[Quorum]:
         """The rule of the job's epoch, and those of its data sets, unless it may no longer use them."""
-        found = [await self.rule(job.key_id, job.epoch)]
         with suppress(RefusedError, StateError):
-            found += await self._rules_of_data(await self.grants.inputs(facts_of(job).manifest))
-        return found
+            return await self.rules_with(job, await self.grants.inputs(facts_of(job).manifest))
+        return await self.rules_with(job, ())
 
-    async def _rules_of_data(self, data: Sequence[pb.DataInput]) -> list[Quorum]:
-        headers = await asyncio.to_thread(lambda: [DataSetHeader.open(each.header) for each in data])
-        return [await self.rule(each.key_id, each.epoch) for each in headers]
+    async def rules_with(self, job: StoredJob, data: Sequence[pb.DataInput]) -> list[Quorum]:
+        """The rule of the job's epoch, and those of these headers."""
+        headers = await asyncio.to_thread(lambda: [DataSetHeader.open(each.header) for each in data]) if data else []
+        epochs = [(job.key_id, job.epoch), *((each.key_id, each.epoch) for each in headers)]
+        return [await self.rule(*each) for each in epochs]
 
     async def _show_start(self, job: StoredJob, request: pb.ReleaseRequest) -> None:
         """Add the job's submission leaf to the request if a custodian reports the job's epoch as retired. A retired
