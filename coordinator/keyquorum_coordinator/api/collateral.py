@@ -35,6 +35,7 @@ _PRESENT: Final = 3600  # workers report every few minutes
 _NEEDED: Final = 7 * 86400
 _KEPT: Final = 60 * 86400
 _PAGE: Final = 16
+_MAX_UNSEEN: Final = 100  # bundles for workers that have not reported, as after a restore of the database
 _SECONDS: Final = 30.0
 _MAX_KINDS = 64
 _NO_LIMIT = 2**32
@@ -43,6 +44,15 @@ _REMEDY: Final = "Check `keyquorum collateral refresh`."
 
 def _envelope(session: Session, audience: str) -> bytes:
     return session.scalar(select(Row.envelope).where(Row.audience == audience)) or b""
+
+
+def _limit_unseen(session: Session) -> None:
+    """The signer could fill the database with bundles for invented workers."""
+    session.flush()
+    unseen = Row.seen_at == 0, Row.audience != CUSTODIANS
+    newest = select(Row.audience).where(*unseen).order_by(Row.appointment.desc(), Row.version.desc())
+    staying = session.scalars(newest.limit(_MAX_UNSEEN)).all()
+    session.execute(delete(Row).where(*unseen, Row.audience.not_in(staying)))
 
 
 def _unless_known(envelope: bytes, known: bytes) -> pb.CollateralBundle:
@@ -109,6 +119,8 @@ class CollateralService(CollateralServicer):
                 bundle.check_replaces(row.audience, (newest, 0))
             (row.appointment, row.version), row.envelope = bundle.rank, request.envelope
             session.add(row)
+            if not row.seen_at:
+                _limit_unseen(session)
 
         await self._database.write(store)
         self._changed.set()

@@ -195,11 +195,17 @@ class CeremonySeat:
         return any(each.means == COMPLETED for each in self.changes.restricting(ceremony_topic(ceremony_id)))
 
     async def seeds(self, row: EpochRow | CeremonyRow) -> dict[int, Seed]:
-        """The seeds of an epoch or a ceremony. They are read in pieces, so that releases can run in between."""
+        """The seeds of an epoch or a ceremony. They are read in pieces, so that releases can run in between.
+
+        Raises ``KEY_STATE`` if they are erased meanwhile."""
         found: dict[int, Seed] = {}
         for piece in self.keystore.seeds_in_pieces(row):
             if found:
                 await self.work(_nothing)
+                if not self.keystore.select("SELECT 1 FROM seeds WHERE ceremony_id = ? LIMIT 1", row.ceremony_id):
+                    raise StateError(
+                        Reason.KEY_STATE, f"this custodian no longer holds epoch {row.epoch} of key {row.key_id}"
+                    )
             found |= piece
         return found
 

@@ -116,6 +116,7 @@ class BackupsService(rpc.BackupsServicer):
                     yield data
                 await asyncio.sleep(0)
         await self._work(_add, writer, batch)
+        self._require_not_erased(snapshot)
         sequence = record_backup(node.keystore, writer.opening.backup_id, snapshot.seeds_of, snapshot.now)
         statement = snapshot.statement(writer, sequence)
         await self._work(writer.finish, statement, node.keystore.identity())
@@ -124,6 +125,17 @@ class BackupsService(rpc.BackupsServicer):
         logger().warning(
             "backup made", backup=statement.backup_id, sequence=statement.sequence, recipients=len(recipients)
         )
+
+    def _require_not_erased(self, snapshot: Snapshot) -> None:
+        """Until a backup is recorded, no warning names it. The admin could take all copies of the seeds as deleted."""
+        destroyed = set(destroyed_epochs(self._node.keystore, self._node.epochs.canaries()))
+        for key_id, epoch in snapshot.seeds_of:
+            if (key_id, epoch) in destroyed:
+                raise StateError(
+                    Reason.STATE,
+                    f"epoch {epoch} of key {key_id} was destroyed during the backup",
+                    next_step="Start the backup again.",
+                )
 
 
 def _add(writer: BackupWriter, records: list[Record]) -> None:
