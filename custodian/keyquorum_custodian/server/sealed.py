@@ -57,7 +57,7 @@ _Context = Any
 
 class SealedServer:
     """The listeners of one :class:`SealedNode`. ``changed`` is set after it was unsealed; :attr:`opened` is then the
-    unsealed custodian."""
+    unsealed custodian, or None if it was locked again before it could serve."""
 
     def __init__(self, node: SealedNode) -> None:
         self._node = node
@@ -88,7 +88,7 @@ class SealedServer:
             notices.add_DataNoticeKeeperServicer_to_server(_NoDataNotices(), server)
 
         def add_operators_services(server: grpc.aio.Server) -> None:
-            rpc.add_CustodianAdminServicer_to_server(_Admin(node, self._open, self._reach), server)
+            rpc.add_CustodianAdminServicer_to_server(_Admin(node, self._open, self._lock, self._reach), server)
             restoration.add_BackupsServicer_to_server(_NoBackups(), server)
             renewal.add_RenewalsServicer_to_server(_NoRenewals(), server)
             recovery.add_OperatorRecoveryServicer_to_server(_NoOperatorRecovery(), server)
@@ -122,6 +122,11 @@ class SealedServer:
         self.opened = opened
         self.changed.set()
 
+    def _lock(self) -> None:
+        if self.opened is not None:
+            self.opened.close()
+            self.opened = None
+
     def _observe(self, method: str, reason: str) -> None:
         self.metrics.calls.labels(method, reason or "OK").inc()
 
@@ -137,10 +142,12 @@ class SealedServer:
                     logger().warning("shares discarded: the others were not entered in time", shares=forgotten)
 
     async def stop(self, grace: float) -> None:
-        """Stop accepting calls, let running calls end within ``grace`` seconds, then close everything."""
+        """Stop accepting calls, let the admin's calls end within ``grace`` seconds, then close everything."""
         for each in self._listeners:
             await each.health.enter_graceful_shutdown()
-        await asyncio.gather(*(each.stop(grace) for each in self._listeners))
+        # After an unlock, a coordinator's open call would keep the keys in memory while no one can lock them.
+        for each, seconds in zip(self._listeners, (0, grace), strict=False):
+            await each.stop(seconds)
         await self._reach.close()
         await end_tasks(self._tasks)
         if self._stop_metrics is not None:
@@ -251,7 +258,10 @@ class _NoRenewals(renewal.RenewalsServicer):
 class _Admin(rpc.CustodianAdminServicer):
     """The calls of a sealed custodian's admin."""
 
-    def __init__(self, node: SealedNode, opened: Callable[[Node], None], reach: Reach) -> None:
+    def __init__(
+        self, node: SealedNode, opened: Callable[[Node], None], lock: Callable[[], None], reach: Reach
+    ) -> None:
+        self._lock = lock
         self._reach = reach
         self._node = node
         self._opened = opened
@@ -280,6 +290,7 @@ class _Admin(rpc.CustodianAdminServicer):
         return pb.UnsealResponse(open=True)
 
     async def Seal(self, request: pb.SealRequest, context: _Context) -> pb.SealResponse:
+        self._lock()  # an unlock may have succeeded a moment ago
         forgotten = self._node.forget()
         if forgotten:
             logger().warning("the operator discarded the entered shares", shares=forgotten)

@@ -15,6 +15,7 @@ import os
 import secrets
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
@@ -87,6 +88,7 @@ __all__ = ["CustodianServer", "serve"]
 _FLUSH_SECONDS = 1.0
 _PREPARE_SECONDS = 10.0
 _TEST_SECONDS = 5.0
+_LOCK_ANSWER_SECONDS = 1.0
 
 
 class CustodianServer:
@@ -295,11 +297,16 @@ class CustodianServer:
             self.metrics.bulletin_refused.labels(kind).set(bool(problem))
 
     async def stop(self, grace: float) -> None:
-        """Stop accepting calls, let running calls end within ``grace`` seconds, then close everything."""
+        """Stop accepting calls, let running calls end within ``grace`` seconds, then close everything.
+
+        A lock ends the running calls, also if it comes during that time."""
         for each in self._listeners:
             await each.health.enter_graceful_shutdown()
         self._custodian.end_streams()
-        await asyncio.gather(*(each.stop(grace) for each in self._listeners))
+        deadline = time.monotonic() + grace
+        # The admin's listener is last. Otherwise a coordinator could hold a call open, and so keep the admin out.
+        for each, if_locked in zip(self._listeners, (0, _LOCK_ANSWER_SECONDS), strict=False):
+            await self._stop_listener(each, max(deadline - time.monotonic(), if_locked), if_locked)
         await self._reach.close()
         await asyncio.to_thread(self._beside.close)
         await asyncio.to_thread(self._documents.close)
@@ -311,6 +318,17 @@ class CustodianServer:
             await asyncio.to_thread(self._stop_metrics)
         await asyncio.to_thread(self._copies.close)
         self._flush_now()
+
+    async def _stop_listener(self, listener: Listener, grace: float, if_locked: float) -> None:
+        stopping, locked = asyncio.create_task(listener.stop(grace)), asyncio.create_task(self.changed.wait())
+        try:
+            await asyncio.wait((stopping, locked), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            locked.cancel()
+        # A caller could keep the keys in memory with an open call, and send its request after the lock.
+        if self.changed.is_set():
+            await listener.stop(if_locked)
+        await stopping
 
 
 _RELOADABLE = frozenset(
