@@ -121,6 +121,8 @@ class JobFunction(Generic[P, R]):
             try:
                 file = io.BytesIO()
                 _CallPickler(file).dump((self.local, arguments, keywords))
+                # The coordinator could test guesses of the arguments against the file's digest in the manifest.
+                file.write(os.urandom(32))  # readers ignore the bytes after a pickle
                 return file.getvalue()
             except (pickle.PicklingError, TypeError) as error:
                 raise MalformedError(

@@ -8,6 +8,7 @@ and only then is noise drawn.
 from __future__ import annotations
 
 import hashlib
+import secrets
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -186,12 +187,19 @@ def run(
             rows_in=rows_in,
             rows_out=rows_out,
             epsilon_micro=pipeline.epsilon_micro,
-            tool=f"{tool} normal-form/{pipeline.input.normal_form}",
+            tool=_with_salt(tool, pipeline.input.normal_form),
             issued_at=now,
         )
         statement_file.write(statement.sign(owner.identity))
         made.publish()
     return PreparedData(statement, output, statement_path(output), spent)
+
+
+def _with_salt(tool: str, normal_form: str) -> str:
+    """The statement's member ``tool``, of at most 64 characters. Earlier releases would refuse a new member."""
+    # The coordinator could test guesses of the raw table against the statement's digest in the manifest.
+    end = f" {secrets.token_urlsafe(16)} normal-form/{normal_form}"
+    return tool[: 64 - len(end)] + end
 
 
 def _batches(pipeline: Pipeline, given: Input, progress: ProgressCallback, row_bytes: int = 0) -> Iterator[Any]:

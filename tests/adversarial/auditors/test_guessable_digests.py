@@ -1,0 +1,60 @@
+"""The coordinator reads each manifest. It must not be able to test guesses against digests that the client adds."""
+
+import hashlib
+from dataclasses import replace
+
+import keyquorum
+from keyquorum.jobs.folders.folder import read_folder
+from keyquorum.prepare.api import TOOL
+from keyquorum.prepare.budget import PrivacyLedger
+from keyquorum.prepare.pipeline import parse_pipeline
+from keyquorum.prepare.running import run
+from tests.support.samples.preparing import NOW, owner, write
+
+SUM = b"""name = "ages"
+dataset = "clinic"
+[[aggregate]]
+name = "s"
+what = "sum"
+column = "age"
+bounds = [0, 100]
+epsilon = 0.1
+"""
+
+
+class Subjects:
+    """A client that returns the subjects of the manifest instead of a job."""
+
+    def submit(self, folder, **options):
+        return read_folder(folder).subjects()
+
+
+def risk(age):
+    return age / 100
+
+
+def test_a_manifest_confirms_no_guess_of_the_arguments_of_a_function():
+    remote = keyquorum.job(client=Subjects(), key="demo", classification="personal")(risk)
+    seen = remote.submit(47)
+    assert [age for age in range(40, 50) if remote.submit(age) == seen] == []
+
+
+def test_a_manifest_confirms_no_guess_of_a_row_behind_a_private_aggregate(tmp_path):
+    ledger = PrivacyLedger(tmp_path / "state" / "privacy.sqlite")
+    ledger.set_budget("clinic", 1_000_000)
+
+    def table(age):
+        return write(tmp_path / f"{age}.parquet", {"age": [20] * 999 + [age]})
+
+    def statement(age):
+        out = tmp_path / f"out-{age}.csv"
+        return run(parse_pipeline(SUM), table(age), out, owner=owner(), now=NOW, tool=TOOL, ledger=ledger).statement
+
+    real = statement(47)
+    # The coordinator knows the other rows and the pipeline. The manifest has the output's digest.
+    own = replace(statement(0), output_sha256=real.output_sha256)
+
+    def entry(age):
+        return replace(own, inputs=(hashlib.sha256(table(age).read_bytes()).hexdigest(),)).entry("out.csv")
+
+    assert [age for age in range(100) if entry(age) == real.entry("out.csv")] == []
