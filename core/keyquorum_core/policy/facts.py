@@ -216,6 +216,8 @@ class JobFacts:
     """Not an attribute: each destination is a request of its own."""
     delegate: str = ""
     delegate_issuer: str = ""
+    nonce: str = ""
+    """Not an attribute: see :attr:`Request.salt`."""
 
     def __post_init__(self) -> None:
         if not self.classification:
@@ -248,6 +250,7 @@ class JobFacts:
                 epoch=manifest.epoch,
                 lifetime_seconds=manifest.not_after - manifest.not_before,
                 slots=manifest.slot_count,
+                nonce=manifest.nonce,
             )
         prepared = {entry.subject for entry in manifest.provenance}
         return JobFacts(
@@ -274,6 +277,7 @@ class JobFacts:
             pipelines=tuple(entry.pipeline_sha256 for entry in manifest.provenance),
             columns=tuple(column for entry in manifest.provenance for column in entry.columns),
             epsilon_micro=min(sum(entry.epsilon_micro for entry in manifest.provenance), 2**53 - 1),
+            nonce=manifest.nonce,
         )
 
     @cached_property
@@ -282,7 +286,7 @@ class JobFacts:
         return Entity("Job", self.job_id, {k: _sorted(v) if isinstance(v, tuple) and v else v for k, v in attrs})
 
 
-_JOB_ATTRS: Final = tuple(each.name for each in fields(JobFacts) if each.name not in ("job_id", "egress"))
+_JOB_ATTRS: Final = tuple(each.name for each in fields(JobFacts) if each.name not in ("job_id", "egress", "nonce"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -351,6 +355,8 @@ class Request:
     principal: Entity
     resource: Entity
     context: Mapping[str, object]
+    salt: str = ""
+    """The job's nonce. Without it, the public could test guesses of names against a decision's digest in a leaf."""
 
     def __post_init__(self) -> None:
         if self.principal.type not in PRINCIPALS.get(self.action, ()) or self.resource.type != RESOURCES[self.action]:
@@ -372,7 +378,8 @@ class Request:
 
     def text(self) -> str:
         """The whole request as canonical JSON. The digest of a decision covers it."""
-        return f'["{self.action}",{self.principal.text},{self.resource.text},{self.context_text}]'
+        salt = f",{encode(self.salt)}" if self.salt else ""
+        return f'["{self.action}",{self.principal.text},{self.resource.text},{self.context_text}{salt}]'
 
     @property
     def context_text(self) -> str:

@@ -40,7 +40,7 @@ class Situation:
 
     def submit(self, job: JobFacts) -> Request:
         """Ask whether this job may be submitted."""
-        return Request("submit", owner_entity(job.owner), job.entity, self._about(job, None))
+        return Request("submit", owner_entity(job.owner), job.entity, self._about(job, None), job.nonce)
 
     def release(self, job: JobFacts, worker: WorkerFacts | None, *, logged: bool) -> Request:
         """Ask whether the job's key may be released to this worker, or to its owner if ``worker`` is None.
@@ -48,17 +48,18 @@ class Situation:
         ``logged`` is true if the ledger shows this release.
         """
         principal = owner_entity(job.owner) if worker is None else worker.entity
-        return Request("release", principal, job.entity, self._about(job, worker, logged))
+        return Request("release", principal, job.entity, self._about(job, worker, logged), job.nonce)
 
     def open(self, data: DataFacts, job: JobFacts, worker: WorkerFacts) -> Request:
         """Ask whether this worker may open the data set for this job."""
         use = {"job_owner": job.owner, "job_purposes": tuple(sorted(job.purposes))}
-        return Request("open", worker.entity, data.entity, {**self._about(data.applied_to(job), worker), **use})
+        context = {**self._about(data.applied_to(job), worker), **use}
+        return Request("open", worker.entity, data.entity, context, job.nonce)
 
     def egress(self, job: JobFacts, destination: str) -> Request:
         """Ask whether this job may connect to ``name:port``."""
         context = {**self._about(job, None), "destination": destination}
-        return Request("egress", owner_entity(job.owner), job.entity, context)
+        return Request("egress", owner_entity(job.owner), job.entity, context, job.nonce)
 
     def enrol(self, enrolled: Entity, cluster: Entity, operators: Iterable[str]) -> Request:
         """Ask whether this machine or custodian may be enrolled. ``operators`` have approved it."""

@@ -80,6 +80,7 @@ def requests() -> list[tuple[str, Request]]:
         ("a key is rotated", here.ceremony("rotate", who, key_entity("chem-2027", 3, 60), ["olga"])),
         ("too young to rotate", here.ceremony("rotate", who, key_entity("chem-2027", 3, 59), ["olga"])),
         ("a policy that fails denies", here.ceremony("destroy", who, key_entity("chem-2027", 3, 1), [])),
+        ("a job with its nonce", intake.submit(JobFacts("c" * 26, "alice", "research", nonce="0f" * 16))),
     ]
 
 

@@ -1,7 +1,9 @@
-"""The coordinator reads each manifest. It must not be able to test guesses against digests that the client adds."""
+"""The readers of manifests and leaves must not be able to test guesses against digests that keyquorum adds."""
 
 import hashlib
 from dataclasses import replace
+
+import pytest
 
 import keyquorum
 from keyquorum.jobs.folders.folder import read_folder
@@ -9,7 +11,11 @@ from keyquorum.prepare.api import TOOL
 from keyquorum.prepare.budget import PrivacyLedger
 from keyquorum.prepare.pipeline import parse_pipeline
 from keyquorum.prepare.running import run
+from keyquorum_core.policy.facts import DataFacts, JobFacts, WorkerFacts
+from tests.support import policies
 from tests.support.samples.preparing import NOW, owner, write
+from tests.unit.gate.test_key_request import REQUEST
+from tests.unit.jobs.test_manifest import MANIFEST
 
 SUM = b"""name = "ages"
 dataset = "clinic"
@@ -58,3 +64,16 @@ def test_a_manifest_confirms_no_guess_of_a_row_behind_a_private_aggregate(tmp_pa
         return replace(own, inputs=(hashlib.sha256(table(age).read_bytes()).hexdigest(),)).entry("out.csv")
 
     assert [age for age in range(100) if entry(age) == real.entry("out.csv")] == []
+
+
+@pytest.mark.parametrize("signed", [MANIFEST, REQUEST], ids=["job", "key request"])
+def test_a_decision_confirms_no_guess_without_the_nonce(signed):
+    engine, here = policies.engine(policies.ALLOW_ALL), policies.situation()
+    worker, data = WorkerFacts("tdx:01", "eu", "acme", ("tdx",)), DataFacts("cohort", "alice", "research")
+
+    def digests(nonce):
+        job = JobFacts.of(replace(signed, nonce=nonce), "a" * 26)
+        asked = here.submit(job), here.release(job, None, logged=True), here.egress(job, "qpu.example.com:443")
+        return {engine.decide(each).digest for each in (*asked, here.open(data, job, worker))}
+
+    assert len(digests("0" * 32) | digests("0" * 32) | digests("1" * 32)) == 8

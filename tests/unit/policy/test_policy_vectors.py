@@ -50,9 +50,9 @@ def decide(vector: dict[str, Any]) -> None:
         bundle_digest=DOCUMENT["bundle_digest"],
         bundle_version=DOCUMENT["bundle_version"],
     )
-    action, principal, resource, context = json.loads(vector["request"])
+    action, principal, resource, context, *salt = json.loads(vector["request"])
     entities = [Entity(kind, name, plain(attrs), tags) for kind, name, attrs, tags in (principal, resource)]
-    request = Request(action, entities[0], entities[1], plain(context))
+    request = Request(action, entities[0], entities[1], plain(context), *salt)
     assert request.text() == vector["request"]
     found = engine.decide(request)
     assert (found.outcome, list(found.policies), list(found.failed)) == (

@@ -277,7 +277,7 @@ def _key(given: Fields) -> Entity:
 def _job(given: Fields, owner: str, what: str) -> JobFacts:
     members: dict[str, Any] = {}
     for each in fields(JobFacts):
-        if each.name == "egress" or each.name not in given:
+        if each.name in ("egress", "nonce") or each.name not in given:
             continue
         if each.type == "int":
             members[each.name] = given.integer(each.name)
