@@ -17,6 +17,7 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 from keyquorum_core.attestation.appraisal import Appraisal, appraise
+from keyquorum_core.attestation.evidence_type import FOREVER
 from keyquorum_core.attestation.inventory import INVENTORY, Inspection
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.cache import Cache
@@ -64,7 +65,7 @@ class Appraisals:
         self._digests: tuple[str, ...] = ()
         self._context = b""
         self._kept: Cache[bytes, Appraisal] = Cache(_CAPACITY)
-        self._compared: Cache[bytes, bytes] = Cache(_CAPACITY)
+        self._compared: Cache[bytes, tuple[bytes, int]] = Cache(_CAPACITY)
         self._unsaved: dict[bytes, Appraisal] = {}
 
     def appraise(self, document: bytes, digest: bytes, required_types: Collection[str], now: int) -> Appraisal:
@@ -112,20 +113,24 @@ class Appraisals:
         return kept
 
     def _compare_with_collateral(self, document: bytes, digest: bytes, now: int) -> None:
-        """Once for each bundle."""
+        """Once for each bundle, and again when an exception ends, or one of the bundle's files begins."""
         if self._collateral is None:
             return
         # Another thread replaces the bundle, and then its digest. In this order, no new bundle counts as compared.
         bundle_digest = self._collateral.digest
         bundle = self._collateral.bundle
-        if bundle is None or self._compared.get(digest) == bundle_digest:
+        compared_with, due_at = self._compared.get(digest, (b"", 0))
+        if bundle is None or (compared_with == bundle_digest and now < due_at):
             return
+        accepted, upcoming = self._bulletins.get(REFERENCE_VALUES), self._bulletins.upcoming(REFERENCE_VALUES)
         # A host could leave out the vendor's list that revokes its chip.
-        check_against(bundle, document, self._bulletins.get(REFERENCE_VALUES).value, now)
-        for each in self._bulletins.upcoming(REFERENCE_VALUES):
+        check_against(bundle, document, accepted.value, now)
+        for each in upcoming:
             # With older collateral, a host could go on using an exception that the operators have ended.
             check_against(bundle, document, each.value, now)
-        self._compared[digest] = bundle_digest
+        dates = [until + 1 for each in (accepted, *upcoming) for _, until in each.value.grace_periods]
+        dates += [span.issued_at for span in bundle.spans.values()]
+        self._compared[digest] = bundle_digest, min((each for each in dates if each > now), default=FOREVER)
 
     def flush(self, now: int) -> None:
         """Write new appraisals to the keystore. Raises ``STORAGE``; the next call then tries again."""
@@ -176,6 +181,7 @@ class Appraisals:
             services = (json.dumps(asdict(each)) for each in self._services)
             self._context = H("keyquorum/v1/appraisal-context", *(each.encode() for each in (*digests, *services)))
             self._kept.clear()
+            self._compared.clear()
             self._unsaved.clear()
 
     def _load(self, digest: bytes, now: int) -> Appraisal | None:
@@ -195,8 +201,8 @@ def _common(accepted: Appraisal, following: Appraisal) -> Appraisal:
         raise _not_accepted("machine")
     if not keeps_inspection(before, after):
         raise _not_accepted("inspection")
-    # The image could have lost the name that a policy or a grant trusts.
-    if accepted.images != following.images:
+    # The image could have lost the name that a policy, a grant or a service trusts.
+    if _names(accepted) != _names(following):
         raise _not_accepted("image")
     if accepted.development != following.development:
         raise _not_accepted("image")
@@ -204,6 +210,11 @@ def _common(accepted: Appraisal, following: Appraisal) -> Appraisal:
     if not accepted.roles <= following.roles:
         raise _not_accepted("roles")
     return replace(accepted, not_after=min(accepted.not_after, following.not_after))
+
+
+def _names(appraisal: Appraisal) -> list[tuple[str, str]]:
+    """A service names an image for each type of evidence. On Azure, that is the paravisor."""
+    return [(item.image, item.software) for item in appraisal.items]
 
 
 def keeps_inspection(before: Inspection | None, after: Inspection | None) -> bool:
