@@ -92,6 +92,9 @@ class Appraisal:
     @cached_property
     def images(self) -> tuple[str, ...]:
         """The names, in the reference values, of the images that the evidence measures. Sorted."""
+        # The host could give a confidential guest without a name the name of a quote from its own TPM.
+        if any(item.measurement and not item.software for item in self.items):
+            return ()
         return tuple(sorted({item.software for item in self.items} - {""}))
 
     @cached_property

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -73,3 +74,13 @@ def test_a_paravisor_loses_its_name_while_the_change_waits(kind, chip):
     renamed[kind][chip]["images"][0]["name"] = "only for tests"
     with pytest.raises(KeyquorumError, match="APPROVAL"):
         appraiser(item, clouds.reference_body(), renamed)(NOW)
+
+
+@pytest.mark.parametrize("kind", [azure.SNP, azure.TDX])
+def test_a_guest_without_a_name_gets_none_from_another_tpm(kind):
+    alone = appraiser(azure.item(kind, BINDING.report_data), clouds.reference_body())(NOW)
+    (guest,) = alone.items
+    quote = replace(guest, type="tpm2", image="worker 1", measurement="")
+    assert replace(alone, items=(replace(guest, guest_image="guest"), quote)).images == ("guest", "worker 1")
+    with pytest.raises(KeyquorumError, match="does not allow this image"):
+        replace(alone, items=(guest, quote)).require_image(["worker 1"], "the job")
