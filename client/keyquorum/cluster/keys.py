@@ -140,7 +140,8 @@ class KeyRecord:
                 "the key has another committee or quorum rule than the roster",
                 expected=profile.quorum.words(),
                 actual=self.quorum.words(),
-                next_step=f"Ask an operator to renew the key: keyquorum key rotate {self.key_id} --fresh",
+                next_step="If `keyquorum cluster status` shows no running ceremony, ask an operator to renew the key:"
+                f" keyquorum key rotate {self.key_id} --fresh",
             )
 
     def require_confirmed(self) -> None:

@@ -14,7 +14,7 @@ from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import ChangedError, Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats import sealed
-from keyquorum.data.formats.epochs import kept_epoch
+from keyquorum.data.formats.epochs import kept_epoch, warn_of_earlier_rule
 from keyquorum.data.sealed.file import is_sealed
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
@@ -98,6 +98,7 @@ async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: P
     _, found = await _own_file(session, path)
     target = await kept_epoch(session, found.key_id, to_epoch)
     if target.epoch == found.epoch:
+        warn_of_earlier_rule(target, session.profile.quorum)
         return found
     if target.epoch < found.epoch:
         raise RefusedError(

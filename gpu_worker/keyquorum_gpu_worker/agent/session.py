@@ -281,6 +281,8 @@ class AgentSession:
             if "renewals" in values:
                 self._extend(lease.grant)
                 return_memory()
+            if values.get("reason") == Reason.REVOKED:  # an update needs no step, and otherwise the last error has it
+                values = {name: each for name, each in values.items() if name != "next_step"}
             self._log.info(event, **values)
 
         why = await keep(lease, renew, said, look=5.0, soon=self._renew_now)

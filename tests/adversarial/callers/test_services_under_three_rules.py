@@ -3,7 +3,7 @@
 import pytest
 
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from tests.adversarial.callers.test_runs_under_two_rules import change_rule, impatient
+from tests.adversarial.callers.test_runs_under_two_rules import change_rule, impatient, next_roster
 from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.adversarial.promises.test_real_epochs import agents_config
 from tests.adversarial.reports.test_earlier_quorums import approved, give_policy, grow, push
@@ -64,3 +64,14 @@ async def test_a_header_of_an_erased_epoch_makes_room_for_the_next(scene, model)
     assert await rewrap(scene) == (2, 4)
     await change_rule(scene, 3)
     assert await rewrap(scene) == (2, 4)
+
+
+async def test_a_rewrap_warns_if_it_leaves_data_under_the_earlier_rule(scene, model, tmp_path, caplog):
+    async def warnings():
+        async with connect(scene) as alice:
+            assert (await alice.data_rewrap("d")).epoch == (await alice.rewrap(tmp_path / "d.kqs")).epoch == 1
+        return caplog.text.count("epoch 1 of key key-1 has the earlier custodians or rule")
+
+    assert await warnings() == 0
+    await next_roster(scene, rule={"at_least": 3})
+    assert await warnings() == 2

@@ -306,7 +306,7 @@ async def test_clocks_rosters_ledger_ceremonies_and_drills_are_looked_at(world: 
     assert said["coordinator"].startswith("its clock differs from this machine's by +6")
     assert "the coordinator has another roster than this profile" in [each.text for each in status.findings]
     assert said["ledger"].startswith("no quorum has cosigned it for 6 min")
-    assert said["generate of next epoch 1"] == "waits until the operators of ch-1 approve"
+    assert said["generate of next epoch 1"] == "waits until the admins of ch-1 approve"
     assert said["generate of other epoch 1"] == "stopped at propose: slow"
     assert said["drill rotation"] == "its last run did not pass"
     assert said["worker gpu-7"] == "STORAGE: no space left. It gets no jobs until 1970-01-01 00:01:00 UTC"

@@ -226,8 +226,8 @@ def idle_findings(keys: Sequence[KeyHealth], quorum: Quorum) -> Iterator[Finding
             yield Finding(
                 not key.canary,
                 key.key_id,
-                "it takes no new jobs and no new data, because the custodians or their rule have changed. An operator"
-                f" must run: keyquorum key rotate {key.key_id} --fresh",
+                "it takes no new jobs and no new data, because the custodians or their rule have changed. If no"
+                f" ceremony is running, an operator must run: keyquorum key rotate {key.key_id} --fresh",
                 verified=key.verified,
             )
     for key_id in sorted({key.key_id for key in keys if key.verified} - {key.key_id for key in keys if key.active}):
@@ -294,6 +294,6 @@ def _announced(recovery: OperatorRecovery) -> str:
 def _of_ceremony(ceremony: CeremonyRecord) -> Iterator[Finding]:
     about = f"{ceremony.kind} of {ceremony.key_id} epoch {ceremony.epoch}"
     if ceremony.waiting:
-        yield Finding(False, about, f"waits until the operators of {', '.join(ceremony.waiting)} approve")
+        yield Finding(False, about, f"waits until the admins of {', '.join(ceremony.waiting)} approve")
     elif ceremony.error is not None:
         yield Finding(False, about, f"stopped at {ceremony.step}: {ceremony.error.message}")

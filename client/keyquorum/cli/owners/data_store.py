@@ -106,8 +106,11 @@ def is_stored(argument: Path, profile: Path | None) -> bool:
 
 def rewrap_stored(client: Client, key: str, epoch: int, to_epoch: int | None, as_json: bool) -> None:
     """Rewraps the stored data sets under one epoch of a key, or with ``epoch`` 0 under all earlier ones."""
+    from keyquorum.data.formats.epochs import warn_of_earlier_rule
+
     record = client.key(key, to_epoch)
     record.require_confirmed()
+    warn_of_earlier_rule(record, client.profile.quorum)
     target = record.epoch
     listed = [each for each in client.data_sets() if each.key_id == key and not each.earlier_identity]
     done, failed = [], []

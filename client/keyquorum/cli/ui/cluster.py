@@ -113,7 +113,7 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
             )
             for each in status.ceremonies
         ]
-        yield _table((f"running ceremony{star}", "step", "age", "waits for the operators of"), rows)
+        yield _table((f"running ceremony{star}", "step", "age", "waits for the admins of"), rows)
     if status.worker_counts:
         counts = [f"{count} {_inline(state)}" for state, count in sorted(status.worker_counts.items())]
         yield Text.assemble((f"workers{star}: ", "bold"), ", ".join(counts))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.session import Session
@@ -9,8 +10,9 @@ from keyquorum_core.errors import Reason, StateError
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
+    from keyquorum_core.quorum import Quorum
 
-__all__ = ["kept_epoch", "rewrap_before"]
+__all__ = ["kept_epoch", "rewrap_before", "warn_of_earlier_rule"]
 
 
 def rewrap_before(epoch: KeyRecord) -> int:
@@ -34,3 +36,12 @@ async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecor
             "retain_seconds have passed: keyquorum data rewrap FILE",
         )
     return found
+
+
+def warn_of_earlier_rule(target: KeyRecord, present: Quorum) -> None:
+    """For a rewrap that leaves data where it is. Its owner may think that the present custodians have it now."""
+    if target.quorum != present:
+        logging.getLogger("keyquorum").warning(
+            "warning: epoch %d of key %s has the earlier custodians or rule. Rewrap again once the key is renewed.",
+            *(target.epoch, target.key_id),
+        )

@@ -14,6 +14,7 @@ from keyquorum.cluster.heirs import require_own, require_owners_header, require_
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
+from keyquorum.data.formats.epochs import warn_of_earlier_rule
 from keyquorum.data.key_requests import make_request, warn_if_recoverable
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
@@ -146,6 +147,7 @@ async def rewrap_header(
     target = await session.key(header.key_id, to_epoch)
     roster, epoch = session.profile.roster, target.epoch
     if epoch == header.epoch and not renew:
+        warn_of_earlier_rule(target, session.profile.quorum)
         return header
     if epoch < header.epoch:
         raise RefusedError(
