@@ -218,6 +218,9 @@ class JobData:
         # The grantee can stop a job between two reviewed steps, by cancelling it or by starving it.
         if not self._completed:
             return Outputs({}, "", too_large=False)
+        # The host could let a read fail, and no note would say that the result lacks a file.
+        if outputs.disk_failed:
+            raise UnavailableError(Reason.STORAGE, "the job's output cannot be read")
         files = {name: (path, size, False) for name, (path, size, _) in outputs.files.items() if name in self.limits}
         if any(size > self.limits[name] for name, (_, size, _) in files.items()):
             raise RefusedError(Reason.TOO_LARGE, "an output is larger than a grant allows")

@@ -185,7 +185,8 @@ class Execution:
             if not (part.kind == "software" and environment.cached):
                 await self._make_room(folder, environment, part.size)
                 await part.read(link, unpacking.read, waits)
-        if self._data.fixed_modes or unpacking.parts:  # it then visits every file
+        packed = self._documents.manifest.options.packed
+        if self._data.fixed_modes or unpacking.parts or packed:  # it can then take long
             await asyncio.to_thread(unpacking.finish, fixed_modes=self._data.fixed_modes)
         else:
             unpacking.finish(fixed_modes=False)

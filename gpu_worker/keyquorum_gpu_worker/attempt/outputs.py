@@ -7,6 +7,7 @@ no names, because the coordinator can read it.
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 import posixpath
@@ -43,13 +44,15 @@ class Outputs:
     summary: str
     too_large: bool
     """Whether a file of the output folder itself did not fit."""
+    disk_failed: bool = False
+    """Whether an error of the disk may have hidden a file."""
 
 
 def collect_outputs(folder: ScratchFolder, most_bytes: int) -> Outputs:
     """Raises :class:`OSError` if the notes cannot be written."""
     found = _Collector(folder, most_bytes)
     if not found.counts:
-        return Outputs(found.files, "", False)
+        return Outputs(found.files, "", False, found.disk_failed)
     if found.room < _NOTES_BYTES or len(found.files) == MAX_ENTRIES or not found.claim(NOTES):
         found = _Collector(folder, most_bytes - _NOTES_BYTES, reserved=NOTES)
     summary = "; ".join(f"{count} {what}" for what, count in found.counts.items())
@@ -59,7 +62,9 @@ def collect_outputs(folder: ScratchFolder, most_bytes: int) -> Outputs:
     path = folder.path / NOTES
     path.write_bytes(text)
     files = {**found.files, NOTES: (path, len(text), False)}
-    return Outputs(files, f"outputs: {summary}. {NOTES} in the result has the names", found.too_large)
+    return Outputs(
+        files, f"outputs: {summary}. {NOTES} in the result has the names", found.too_large, found.disk_failed
+    )
 
 
 class _Collector:
@@ -68,6 +73,7 @@ class _Collector:
         self.notes: list[str] = []
         self.counts: Counter[str] = Counter()
         self.room = room
+        self.disk_failed = False
         self._folder = folder
         self._own = [str(path) for path in folder.writable]
         self._aliases = {f"{OWN_FOLDERS}/{path.name}": str(path) for path in folder.writable}
@@ -76,10 +82,10 @@ class _Collector:
         self._most_files = MAX_ENTRIES - self.claim(reserved)
         self._visits = 0
         self._links: deque[tuple[str, str, tuple[str, ...]]] = deque()
-        self._visit(str(folder.output), "", (), since=0)
+        self._visit(str(folder.output), "", (), only_new=False)
         self.too_large = _NO_ROOM in self.counts
         self._follow_links()
-        self._visit(str(folder.work), "workdir", (), since=folder.filled_at)
+        self._visit(str(folder.work), "workdir", (), only_new=True)
         self._follow_links()
 
     def claim(self, name: str) -> bool:
@@ -96,14 +102,14 @@ class _Collector:
         if len(self.notes) < _NOTES_BYTES // 16:
             self.notes.append(f"{name!r}{detail}: {what}")
 
-    def _visit(self, path: str, name: str, parents: tuple[str, ...], *, since: int) -> None:
-        """Add what is at ``path``. Files that did not change after ``since`` came with the bundle."""
+    def _visit(self, path: str, name: str, parents: tuple[str, ...], *, only_new: bool) -> None:
+        """Add what is at ``path``. ``only_new`` leaves out hidden files, and those that came with the bundle."""
         self._visits += 1
         try:
             found = os.lstat(path)
             if stat.S_ISDIR(found.st_mode):
-                self._enter(path, name, parents, since)
-            elif found.st_ctime_ns <= since:
+                self._enter(path, name, parents, only_new)
+            elif only_new and self._folder.is_input(found):
                 return
             elif stat.S_ISLNK(found.st_mode):
                 self._links.append((path, name, parents))
@@ -112,10 +118,11 @@ class _Collector:
                 self._add(path, name, found)
             else:
                 self._note(name, "left out: a socket or FIFO")
-        except OSError:
+        except OSError as error:
+            self.disk_failed |= error.errno == errno.EIO
             self._note(name, "left out: not readable")
 
-    def _enter(self, path: str, name: str, parents: tuple[str, ...], since: int) -> None:
+    def _enter(self, path: str, name: str, parents: tuple[str, ...], only_new: bool) -> None:
         if path in parents:
             self._note(name, "left out: a link to a folder that contains it")
         elif len(parents) > MAX_DEPTH or self._visits > _MOST_VISITS:
@@ -123,8 +130,8 @@ class _Collector:
         else:
             for entry in sorted(os.listdir(path)):
                 # The working directory is also HOME, where libraries keep caches and credentials.
-                if not since or not (entry.startswith(".") or entry == "__pycache__"):
-                    self._visit(f"{path}/{entry}", posixpath.join(name, entry), (*parents, path), since=since)
+                if not only_new or not (entry.startswith(".") or entry == "__pycache__"):
+                    self._visit(f"{path}/{entry}", posixpath.join(name, entry), (*parents, path), only_new=only_new)
                 elif entry not in (".cache", ".config", ".nv", "__pycache__"):
                     self._note(f"{name}/{entry}", "left out: hidden in the working directory")
 
@@ -134,7 +141,7 @@ class _Collector:
             if self._visits > _MOST_VISITS:
                 self._note(name, _TOO_MANY)
             elif target := self._resolve(path):
-                self._visit(target, name, parents, since=0)
+                self._visit(target, name, parents, only_new=False)
             else:
                 self._note(name, "left out: a link to nothing in the job's folders")
 
@@ -146,11 +153,19 @@ class _Collector:
             self._visits += 1
             here = os.path.normpath(os.path.join(here, pending.popleft()))
             here = self._aliases.get(here, here)
-            if inside(here, self._own) and os.path.islink(here):
+            if inside(here, self._own) and stat.S_ISLNK(self._mode(here)):
                 target, links = os.readlink(here), links + 1
                 here = "/" if target.startswith("/") else os.path.dirname(here)
                 pending.extendleft(reversed(target.split("/")))
-        return here if not pending and inside(here, self._own) and os.path.lexists(here) else None
+        return here if not pending and inside(here, self._own) and self._mode(here) else None
+
+    def _mode(self, path: str) -> int:
+        """The type and rights of what is at ``path``, or 0."""
+        try:
+            return os.lstat(path).st_mode
+        except OSError as error:
+            self.disk_failed |= error.errno == errno.EIO
+            return 0
 
     def _add(self, path: str, name: str, found: os.stat_result) -> None:
         stored = BLOCK_BYTES + found.st_size + -found.st_size % BLOCK_BYTES

@@ -111,8 +111,7 @@ class ScratchFolder:
 
     def __init__(self, base: Path, user: int | None) -> None:
         self.path = base.resolve() / f"keyquorum-job-{os.getpid()}-{secrets.token_hex(8)}"
-        self.filled_at = 1
-        """A file with a later ctime, in nanoseconds, was written by the job."""
+        self._inputs: set[tuple[int, int, int]] = set()
         try:
             self.path.mkdir(mode=0o700)
             self._lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -188,9 +187,17 @@ class ScratchFolder:
         return (self.work, self.output, self.tmp, self.checkpoint)
 
     def mark_filled(self) -> None:
-        """Call this when the bundle's files are in place. It reads the file system's own clock."""
-        os.utime(self.path)
-        self.filled_at = self.path.stat().st_ctime_ns
+        """Call this when the bundle's files are in place. It visits each. Raises :class:`UnavailableError`."""
+        try:
+            for folder, _, names in os.walk(self.work):
+                self._inputs.update(_stamp(os.lstat(f"{folder}/{name}")) for name in names)
+        except OSError as error:
+            raise failure("the bundle could not be unpacked", error) from None
+
+    def is_input(self, found: os.stat_result) -> bool:
+        """Whether this file came with the bundle, and has not changed since :meth:`mark_filled`."""
+        # The host could set the clock back, so that the job's files look older than the bundle's.
+        return _stamp(found) in self._inputs
 
     def free_bytes(self) -> int:
         """Free bytes for this user on the file system."""
@@ -211,6 +218,10 @@ class ScratchFolder:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.remove()
+
+
+def _stamp(found: os.stat_result) -> tuple[int, int, int]:
+    return found.st_ino, found.st_size, found.st_ctime_ns
 
 
 def protection_of(base: Path) -> str:

@@ -1,0 +1,78 @@
+"""A host or a data's owner tries to change what a result contains, or who reads it."""
+
+import errno
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum import Reason
+from keyquorum_gpu_worker.attempt.data import JobData
+from keyquorum_gpu_worker.attempt.outputs import collect_outputs
+from keyquorum_gpu_worker.jail.runner import JobRun
+from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from tests.e2e.data.test_clean_room import START, room, running  # noqa: F401
+from tests.support.ceremonies import refused
+from tests.support.software import write
+
+# ruff: noqa: F811
+
+
+@pytest.fixture
+def folder(tmp_path):
+    with ScratchFolder(tmp_path, None) as made:
+        yield made
+
+
+@pytest.mark.parametrize("seconds", [0, 1_000_000_000])
+def test_a_clock_that_is_set_back_hides_no_file_of_the_job(folder, monkeypatch, seconds):
+    write(folder.work, {"main.py": "input", "table": "old"})
+    folder.mark_filled()
+    write(folder.work, {"table": "new", "errors": "3"})
+    write(folder.output, {"model": "w"})
+    lstat = os.lstat
+
+    def with_earlier_clock(path):
+        found = lstat(path)
+        if os.path.basename(path) not in ("table", "errors", "model"):
+            return found
+        values = {name: getattr(found, name) for name in dir(found) if name.startswith("st_")}
+        return SimpleNamespace(**values | {"st_ctime_ns": seconds * 10**9})
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "lstat", with_earlier_clock)
+        outputs = collect_outputs(folder, 1 << 20)
+    assert (sorted(outputs.files), outputs.summary) == (["model", "workdir/errors", "workdir/table"], "")
+
+
+@pytest.mark.parametrize("failing", ["errors", "output"])
+def test_under_limits_a_read_that_the_host_lets_fail_hides_no_allowed_file(folder, monkeypatch, failing):
+    write(folder.output, {"mean": "1", "errors": "3"})
+    data, lstat = JobData(None), os.lstat
+    data.limits = {"mean": 16, "errors": 16}
+    data.screen(JobRun("completed", 0, "", bytearray(), {}, 0.0))
+
+    def from_bad_disk(path):
+        if os.path.basename(path) == failing:
+            raise OSError(errno.EIO, "Input/output error")
+        return lstat(path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "lstat", from_bad_disk)
+        outputs = collect_outputs(folder, 1 << 20)
+    refused(Reason.STORAGE, data.allowed, outputs)
+
+
+def test_the_datas_owner_can_add_a_review_after_the_submission_as_the_threat_model_says(room):
+    """A known limit: a manifest names no grant."""
+    job_folder = room.job(START + "print(open('private').read())\nopen(out + '/mean', 'w').write('1')\n")
+    (job_folder / "private").write_text("the laboratory's own")
+    room.ward.grant_create("set", to="alice", until="1d", outputs={"mean": 16})
+    cluster = room.running.cluster
+    cluster.worker.stop()
+    job = room.lab.submit(job_folder, key=room.running.key).id
+    room.ward.grant_create("set", to="alice", until="1d", review_outputs=True)
+    cluster.start([cluster.worker])
+    room.lab.wait(job, timeout=100)
+    with room.ward.grant_review(job) as review:
+        assert review.log == b"the laboratory's own\n"
