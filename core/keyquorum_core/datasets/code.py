@@ -46,6 +46,7 @@ NOT_COVERED: Final = {
     "issued_at": "it differs for each run",
     "nonce": "it differs for each run",
     "provenance": "it is a claim about files that are covered, and the job does not get it",
+    "no_review": "it only makes custodians refuse a grant with a review, and the job does not get it",
     "sealed_key": "it only carries the key of a packed job",
     "apart": "it only says where the files are stored; the worker checks them against the subjects",
     "folder_of": "it only says where the files are stored; the worker checks them against the subjects",

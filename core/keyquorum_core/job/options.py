@@ -31,7 +31,7 @@ _VARIABLE: Final = _described(
 _VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "texts of at most 4096 characters")
 _LEAF_ROOM: Final = 6800  # the bytes of a release's leaf that are left for its ranks and its egress
 _OF_SERVICES: Final = {"architecture", "data", "egress", "env", "packages", "sealed_key", "service", "stream"}
-_ONLY_READ: Final = {"delegate": "manifest-0.3", "pins": "manifest-0.3", "worker_images": "manifest-0.3"}
+_ONLY_READ: Final = dict.fromkeys(("delegate", "no_review", "pins", "worker_images"), "manifest-0.3")
 """The options on which no worker acts, each with the format that brought it. A worker of an earlier release would
 refuse such a manifest, so the job needs a worker that reads this format. Every other option is a feature of its own."""
 MANIFEST_FORMATS: Final = frozenset(_ONLY_READ.values())
@@ -70,6 +70,8 @@ class JobOptions:
         default_factory=dict, hash=False
     )
     """The digests of the job's data sets, by the path at which the job sees them."""
+    no_review: Annotated[tuple[str, ...], texts(text(SHA256_HEX), MAX_DATA_SETS)] = ()
+    """The digests of the data sets whose owners may not review the job's results."""
     stream: Bool = False
     """Whether the data sets are read from the store while the job runs. The store then sees which blocks it reads."""
     sealed_key: Annotated[bytes, binary(256 << 10, 0)] = field(default=b"", repr=False)
@@ -92,6 +94,8 @@ class JobOptions:
             raise MalformedError(
                 Reason.TOO_LARGE, f"the names in `egress` are too long for a job on {self.nodes} machines"
             )
+        if not set(self.no_review) <= set(self.data.values()):
+            raise MalformedError(Reason.MALFORMED, "job: bad member 'no_review'", expected="digests that are in `data`")
         if self.service is None:
             if ANYWHERE in self.egress:
                 raise MalformedError(

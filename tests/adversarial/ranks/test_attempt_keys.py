@@ -157,6 +157,16 @@ def test_a_grant_that_limits_outputs_allows_only_the_machines_that_it_names(scen
     assert scene.node.gate.release(request_of(scene, job, keys[0], keys, enough)).custodian == "ch-1"
 
 
+def test_a_custodian_itself_refuses_a_review_that_the_job_rules_out(scene):
+    keys, to = machines(2), scene.committee.owner.identity.public.fingerprint
+    plain = scene.job(options={"nodes": 2})
+    job = scene.job(options={"nodes": 2, "no_review": plain.options.data_sets})
+    assert f'"no_review":["{plain.options.data_sets[0]}"]'.encode() in payload(job)
+    reviewed = scene.grant(to_identity=to, nodes=2, review_outputs=scene.hospital.recipient.public)
+    scene.refuses(request_of(scene, job, keys[0], keys, reviewed), "GRANT")
+    assert scene.node.gate.release(request_of(scene, plain, keys[0], keys, reviewed)).custodian == "ch-1"
+
+
 def test_only_a_job_on_several_machines_has_new_bytes(scene):
     one, four = scene.job(), scene.job(options={"nodes": 4})
     assert b"nodes" not in payload(one)

@@ -63,16 +63,24 @@ def test_under_limits_a_read_that_the_host_lets_fail_hides_no_allowed_file(folde
     refused(Reason.STORAGE, data.allowed, outputs)
 
 
-def test_the_datas_owner_can_add_a_review_after_the_submission_as_the_threat_model_says(room):
-    """A known limit: a manifest names no grant."""
-    job_folder = room.job(START + "print(open('private').read())\nopen(out + '/mean', 'w').write('1')\n")
-    (job_folder / "private").write_text("the laboratory's own")
+@pytest.mark.parametrize("by_digest", [False, True])
+def test_the_datas_owner_cannot_add_a_review_after_the_submission(room, by_digest):
+    name = room.digests["ward"] if by_digest else "ward/set"
+    job_folder = room.job(START, f'"{name}" = "/data/a"')
     room.ward.grant_create("set", to="alice", until="1d", outputs={"mean": 16})
     cluster = room.running.cluster
     cluster.worker.stop()
     job = room.lab.submit(job_folder, key=room.running.key).id
     room.ward.grant_create("set", to="alice", until="1d", review_outputs=True)
     cluster.start([cluster.worker])
-    room.lab.wait(job, timeout=100)
-    with room.ward.grant_review(job) as review:
-        assert review.log == b"the laboratory's own\n"
+    assert room.lab.wait(job, timeout=100) == "failed"
+    assert "the job allows no review" in room.lab.job(job).error.message
+    assert not room.ward.grant_reviews()
+
+
+def test_a_job_can_forbid_a_review_that_its_grant_has_already(room):
+    settings = room.job(START) / "job.toml"
+    settings.write_text("allow_review = false\n" + settings.read_text())
+    room.ward.grant_create("set", to="alice", until="1d", review_outputs=True)
+    error = refused(Reason.GRANT, lambda: room.lab.submit(settings.parent, key=room.running.key))
+    assert "allows no review" in error.message

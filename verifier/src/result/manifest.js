@@ -46,6 +46,7 @@ const OPTIONS = {
   architecture: is.oneOf("x86_64", "aarch64"),
   image: is.matching("sha256:[0-9a-f]{64}"),
   worker_images: is.sorted(is.text, 1, 16),
+  no_review: is.sorted(is.digest, 1, 8),
   delegate: (value) => is.name(value?.name) && is.identity(value.identity),
   folder_of: is.jobId,
   packed: is.oneOf(true),

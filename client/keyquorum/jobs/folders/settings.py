@@ -46,6 +46,8 @@ class JobSettings:
     image: str = ""
     misnamed: str = ""
     """A file that may be a misnamed ``job.toml``, if that file is missing."""
+    allow_review: bool = True
+    """Whether the owners of its data sets may review the results."""
 
     def overridden(
         self,
@@ -217,6 +219,7 @@ _SETTINGS: _Readers = {
     "entrypoint": lambda fields, name: _words(fields, name, shlex.split),
     "secrets": _secrets,
     "data": _data,
+    "allow_review": Fields.boolean,
     "packages": _packages,
     "python": _python,
     "architecture": _architecture,

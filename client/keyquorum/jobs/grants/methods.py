@@ -20,7 +20,7 @@ from keyquorum.jobs.folders.code import code_of, exactly
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.foreign import read_foreign_folder
 from keyquorum.jobs.folders.settings import JobSettings
-from keyquorum.jobs.grants.named_data import GrantRecord, find_data, resolve
+from keyquorum.jobs.grants.named_data import GrantRecord, find_data, perhaps_foreign, resolve
 from keyquorum.legacy.receipts import revoke_grant
 from keyquorum_core.datasets.code import code_digest, is_complete
 from keyquorum_core.datasets.grant import Grant
@@ -231,17 +231,23 @@ class GrantMethods:
 
     async def for_grants(self, folder: JobFolder, settings: JobSettings) -> JobSettings:
         """Add the options that a complete code digest covers, if a grant has one. Other jobs still run on old nodes.
+        With an oldest release, also rule out each review that no grant asks for now.
 
         If the coordinator hides a grant, custodians or the worker refuse the job.
         """
-        if not settings.options.data:
+        options = settings.options
+        if not options.data:
             return settings
         exact = await asyncio.to_thread(exactly, folder, settings)
-        if exact.options == settings.options:
+        foreign = perhaps_foreign(settings) if self._session.profile.roster.cluster_id else set()
+        if exact.options == options and not foreign:
             return settings
-        usable = (each.grant for each in await self.grants() if each.state == "active")
-        needed = any(grant.fixes_modes and grant.data_sha256 in settings.options.data_sets for grant in usable)
-        return exact if needed else settings
+        usable = [each.grant for each in await self.grants() if each.state == "active"]
+        if any(grant.fixes_modes and grant.data_sha256 in options.data_sets for grant in usable):
+            settings = exact
+        reviewed = {grant.data_sha256 for grant in usable if grant.review_outputs}
+        no_review = tuple(sorted({*options.no_review, *(foreign - reviewed)}))
+        return replace(settings, options=replace(settings.options, no_review=no_review))
 
     async def grants(self) -> tuple[GrantRecord, ...]:
         """Return the grants from you and to you, the newest first, as the coordinator reports them."""

@@ -18,7 +18,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["GrantRecord", "find_data", "resolve", "with_digests"]
+__all__ = ["GrantRecord", "find_data", "perhaps_foreign", "resolve", "with_digests"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,4 +97,11 @@ def with_digests(settings: JobSettings, digests: Mapping[str, str]) -> JobSettin
                 f"data set {name} cannot be looked up without a network",
                 next_step="Write its digest in job.toml instead. `keyquorum data show` prints it.",
             )
-    return replace(settings, options=replace(settings.options, data=data))
+    no_review = () if settings.allow_review else tuple(sorted(set(data.values())))
+    return replace(settings, options=replace(settings.options, data=data, no_review=no_review))
+
+
+def perhaps_foreign(settings: JobSettings) -> set[str]:
+    """The digests of the data sets that can be another owner's. The settings must be resolved."""
+    mounts = (mount for name, mount in settings.data.items() if "/" in name or SHA256_HEX.fullmatch(name))
+    return {settings.options.data[each] for each in mounts}

@@ -127,7 +127,7 @@ class Grants:
         """The header of each data set of a job, with the newest grant that allows the job now.
 
         Raises ``NOT_FOUND``, or the reason why the header or a grant does not allow the job. That grant is the newest
-        one that was made for this job but has ended; otherwise it is the newest one.
+        one with an unwanted review, or that was made for this job but has ended; otherwise it is the newest one.
         """
         digests = manifest.options.data_sets
         if not digests:
@@ -154,12 +154,13 @@ class Grants:
             return pb.DataInput(header=stored)
         rows = session.scalars(select(GrantRow).filter_by(data_sha256=digest, grantee=manifest.owner))
         grants = [(Grant.peek(row.envelope), row) for row in rows]
-        for_other_jobs, ended = [], []
+        unwanted, ended, for_other_jobs = (list[RefusedError]() for _ in range(3))
         for grant, row in sorted(grants, key=lambda each: (-each[0].issued_at, each[1].grant_id)):
             try:
                 grant.require_job(manifest)
             except RefusedError as error:
-                for_other_jobs.append(error)
+                is_unwanted = grant.has_unwanted_review(manifest) and not row.revoked
+                (unwanted if is_unwanted else for_other_jobs).append(error)
                 continue
             try:
                 grant.require_in_force(int(self._clock()), revoked=row.revoked)
@@ -169,4 +170,4 @@ class Grants:
             return pb.DataInput(header=stored, grant=row.envelope)
         if not is_foreign:  # custodians know whether the job's owner has inherited it
             return pb.DataInput(header=stored)
-        raise [*ended, *for_other_jobs, no_grant(header)][0]
+        raise [*unwanted, *ended, *for_other_jobs, no_grant(header)][0]
