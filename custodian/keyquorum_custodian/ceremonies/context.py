@@ -153,7 +153,12 @@ class CeremonySeat:
         if row is not None and (own := self.certificates.open_now(row.certificate)).digest == plan.certificate:
             return own
         entered = (each for each in self.changes.restricting(key_topic(plan.key_id)) if each.digest == plan.certificate)
-        return next((peek_certificate(each.content) for each in entered), None)
+        if (found := next(entered, None)) is not None:
+            return peek_certificate(found.content)
+        if row is not None or plan.is_first:
+            return None
+        signed = map(peek_certificate, self.keystore.confirmed(plan.key_id))
+        return next((each for each in signed if each.digest == plan.certificate), None)
 
     async def read(self, function: Callable[[bytes], T], envelope: bytes) -> T:
         """Parse an envelope. For a small one, the way to another thread and back takes longer than that."""

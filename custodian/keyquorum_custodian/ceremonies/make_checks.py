@@ -59,6 +59,9 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
     before = None if newest is None else await seat.certificate_of(newest)
     if entered is not None and (before is None or before.digest != entered.digest):
         before = await seat.read(peek_certificate, entered.content)
+    # The coordinator could withhold a key's first certificate, until one operator has got a weaker successor signed.
+    if before is None and plan.kind is Kind.GENERATE:
+        before = seat.predecessor(plan)
     if before is not None:
         _check_follows(seat, plan, before, newest, signers)
     elif plan.kind is Kind.ROTATE:

@@ -345,6 +345,13 @@ class SeedRecords(Vault):
         )
         return (blob(rows[0][0]), blob(rows[0][1])) if rows else None
 
+    def confirmed(self, key_id: str) -> Iterator[bytes]:
+        """The certificates of this key with this custodian's signature, the highest first. Some made no epoch."""
+        query = "SELECT ceremony_id FROM ceremonies WHERE key_id = ? ORDER BY epoch DESC"
+        for (ceremony_id,) in self._rows(query, key_id):
+            if (found := self.answer(str(ceremony_id), Step.CONFIRM)) is not None:
+                yield found[1]
+
     def save_answer(self, ceremony_id: str, step: Step, request: bytes, answer: bytes) -> None:
         self._db.execute("INSERT INTO ceremony_steps VALUES (?, ?, ?, ?)", (ceremony_id, str(step), request, answer))
 
