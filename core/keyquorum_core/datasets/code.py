@@ -30,6 +30,8 @@ __all__ = [
 ]
 
 _MARK: Final = "c0de02"
+_WHEEL: Final = re.compile(r"([\w.]+)-[\w.+!-]+/[\w.+!-]+\.whl", re.ASCII)
+"""The grantee spells these names. After a semicolon, pip would read a condition under which it skips the wheel."""
 
 NOT_COVERED: Final = {
     "key_id": "the data set's header fixes it",
@@ -132,7 +134,7 @@ def _without_pinned(subjects: tuple[Subject, ...], options: JobOptions) -> tuple
     for each in subjects:
         if not each.name.startswith(SOFTWARE):
             continue
-        found = re.fullmatch(r"([^/-]+)-[^/]+/[^/]+\.whl", each.name.removeprefix(SOFTWARE))
+        found = _WHEEL.fullmatch(each.name.removeprefix(SOFTWARE))
         allowed = missing.pop(package_name(found[1]), "") if found else ""
         # An added, repeated or exchanged wheel would be code that no one reviewed.
         if each.digest not in allowed.split():

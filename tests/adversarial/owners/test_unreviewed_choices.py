@@ -210,3 +210,11 @@ def test_files_that_are_stored_apart_do_not_change_the_order_of_a_listing(folder
             return os.listdir(work), os.listdir(work / "steps")
 
     assert listed(names[:1]) == listed(names[2:]) == listed(["run.sh"])
+
+
+@pytest.mark.parametrize("name", ["c-2;os_name=='nt'", "c-2[x]", "c-2 x"])
+def test_the_name_of_a_pinned_wheel_gives_the_installer_no_instruction(folder, name):
+    (folder / "requirements.txt").write_text(PINNED)
+    grant = granted(folder)
+    grant.require_job(submitted(folder, {"a_b-1.0": b"first", "c-1!2+cu12": b"second"}))
+    refused(Reason.GRANT, grant.require_job, submitted(folder, {"a_b-1.0": b"first", name: b"second"}))
