@@ -145,7 +145,7 @@ guest-demo: $(STAMP)
 	$(BIN)/python -m deploy.guest demo
 
 guest-test: $(STAMP)
-	scripts/system_packages.sh qemu-system-x86_64:qemu-system-x86 socat:socat
+	scripts/system_packages.sh qemu-system-x86_64:qemu-system-x86 socat:socat mksquashfs:squashfs-tools
 	KEYQUORUM_GUEST=1 $(BIN)/python -m pytest tests/guest
 
 # The units under systemd as process 1, the chart on a real kubelet, and the suite's jobs without namespaces

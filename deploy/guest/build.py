@@ -24,11 +24,12 @@ FILES = ("vmlinuz", "initrd", "cmdline", "root.squashfs", "OVMF.fd", "stub.efi")
 UKI, DISK = "keyquorum.efi", "disk.raw"
 """These two are put together from :data:`FILES`."""
 # The host reads the console and types on it. So the kernel prints no registers there, and obeys no SysRq key.
+# At a panic, pstore would copy the kernel's log and the registers to any store that the host offers.
 # The host also writes the random seed that the firmware and the stub pass on. So it does not count as entropy.
 # Disks of clouds can pause for longer than NVMe's usual 30 seconds.
 _CMDLINE = (
     "console=ttyS0 loglevel=0 sysctl.kernel.sysrq=0 panic=-1 oops=panic nohibernate cryptomgr.notests"
-    " random.trust_bootloader=off nvme_core.io_timeout=240 rdinit=/init"
+    " pstore.backend=none random.trust_bootloader=off nvme_core.io_timeout=240 rdinit=/init"
 )
 # Emulated firmware hashes the initrd slowly, so it has only the modules that reach the root. NVMe is built in.
 _FOR_THE_ROOT = ("loop", "squashfs", "virtio_blk", "virtio_scsi", "sd_mod", "hv_storvsc", "pci-hyperv")

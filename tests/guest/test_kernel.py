@@ -1,0 +1,100 @@
+"""The host gets no message of the guest's kernel. A job can write its data there, as the name of a process.
+
+These boots have the image's kernel, arguments and ``init``. A script takes the worker's place."""
+
+import contextlib
+import hashlib
+import json
+import lzma
+import os
+import shutil
+import socket
+import subprocess
+import time
+
+import pytest
+
+from deploy.guest import cpio
+from deploy.guest.build import _CMDLINE
+from deploy.guest.packages import Archive, pinned
+from deploy.images.role_files import ROOT
+
+SECRET = "patient-0815"
+# Without a stack, the program crashes. The last line stands for a panic, which the host can cause with a failing disk.
+WORKER = f"""#!/usr/sbin/busybox sh
+sh -c 'printf {SECRET} >/proc/self/comm; ulimit -s 64; f() {{ f; }}; f' 2>/dev/null
+echo the job has ended
+sleep 1
+echo c >/proc/sysrq-trigger
+"""
+
+
+@pytest.fixture(scope="module")
+def image(tmp_path_factory):
+    if not os.environ.get("KEYQUORUM_GUEST") or not shutil.which("mksquashfs"):
+        pytest.skip("needs KEYQUORUM_GUEST=1, QEMU and squashfs-tools")
+    folder = tmp_path_factory.mktemp("image")
+    wanted = {path: pin for path, pin in pinned("root", "tools").items() if "busybox" in path or "linux-image" in path}
+    Archive(ROOT / "build/guest-cache").unpack(wanted, folder)
+    root, busybox = folder / "root", folder / "usr/bin/busybox"
+    for name in ("dev", "proc", "sys", "run", "tmp", "usr/bin", "usr/sbin"):
+        (root / name).mkdir(parents=True)
+    shutil.copy(busybox, root / "usr/sbin")
+    (root / "usr/bin/python").touch(0o755)
+    (root / "usr/bin/python").write_text(WORKER)
+    subprocess.run([shutil.which("mksquashfs"), root, folder / "root.squashfs"], check=True, capture_output=True)
+    digest = hashlib.sha256((folder / "root.squashfs").read_bytes()).hexdigest()
+    files = {
+        "init": (ROOT / "deploy/guest/init").read_bytes(),
+        "busybox": busybox.read_bytes(),
+        "root.sha256": f"{digest}  /root.squashfs\n".encode(),
+    }
+    for name in ("loop", "squashfs", "virtio_blk", "configfs"):
+        files[f"modules/{name}.ko"] = lzma.decompress(next(folder.rglob(f"{name}.ko.xz")).read_bytes())
+    (folder / "initrd").write_bytes(cpio.archive(files, programs=("init", "busybox")))
+    return folder
+
+
+def console_of(image, *options, sysrq=b""):
+    """Boots without a network, and sends the key ``sysrq`` again and again until the machine stops."""
+    monitor, theirs = socket.socketpair()
+    command = [
+        *("qemu-system-x86_64", "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none", "-m", "256"),
+        *("-accel", "tcg", "-machine", "q35,smm=off,sata=off"),
+        *("-chardev", f"stdio,id=console,logfile={image}/console", "-serial", "chardev:console"),
+        *("-kernel", next(image.glob("boot/vmlinuz-*")), "-initrd", image / "initrd", "-append", _CMDLINE),
+        *("-drive", f"if=none,id=root,format=raw,readonly=on,file={image}/root.squashfs"),
+        *("-device", "virtio-blk-pci,drive=root,serial=keyquorum-root"),
+        *("-chardev", f"socket,id=monitor,fd={theirs.fileno()}", "-mon", "monitor,mode=control", *options),
+    ]
+    send_break = {"execute": "chardev-send-break", "arguments": {"id": "console"}}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "pass_fds": [theirs.fileno()]}
+    with monitor, theirs, subprocess.Popen(command, 0, **pipes) as machine:
+        theirs.close()
+        try:
+            monitor.sendall(b'{"execute": "qmp_capabilities"}')
+            with contextlib.suppress(ConnectionError):
+                while sysrq and monitor.recv(1 << 16):
+                    monitor.sendall(json.dumps(send_break).encode())
+                    time.sleep(0.02)
+                    machine.stdin.write(sysrq)
+                    time.sleep(0.02)
+            machine.wait()
+        finally:
+            machine.kill()
+    console = (image / "console").read_text(errors="replace")
+    assert "the job has ended" in console
+    return console
+
+
+def test_sysrq_during_the_boot_does_not_bring_the_kernels_messages_to_the_console(image):
+    console = console_of(image, sysrq=b"9")
+    assert "Loglevel set to 9" in console
+    assert [line for line in console.splitlines() if SECRET in line or "RAX:" in line] == []
+
+
+def test_a_panic_leaves_no_log_in_the_hosts_store_for_errors(image, tmp_path):
+    store = tmp_path / "store"
+    memory = f"memory-backend-file,id=store,mem-path={store},size=64K,share=on"
+    console_of(image, "-object", memory, "-device", "acpi-erst,memdev=store")
+    assert store.read_bytes().count(b"CPER") == 0  # each record begins with this
