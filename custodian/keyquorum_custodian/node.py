@@ -50,6 +50,7 @@ from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.keystore.token_cleanup import leftover_warnings
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.ledger.rivals import require_no_decided_rival
@@ -206,6 +207,7 @@ class Node:
         out += backup_warnings(self.keystore, self.epochs.canaries())
         if self.keystore.token_seeds is not None:
             out += self.keystore.token_seeds.warnings()
+        out += leftover_warnings(self.keystore)
         out += [
             f"LEDGER ALARM {alarm.number}: proof of a {alarm.kind}. This custodian releases nothing until an operator"
             " clears the alarm; see `keyquorum-custodian ledger alarms`."

@@ -302,7 +302,7 @@ def change_lock(
         config = load_config(directory)
         store = open_keystore(config, present_secret(config, passphrase_file, share_file))
         try:
-            before = str(store.scheme)
+            before, old_record = str(store.scheme), store.sealing_record()
             wrapping = choose_wrapping(
                 to,
                 config.id,
@@ -318,7 +318,10 @@ def change_lock(
             try:
                 seal_again(store, wrapping)
             except BaseException:
-                say_void(to)
+                if store.sealing_record() == old_record:
+                    say_void(to)
+                else:
+                    typer.echo("The change is stored. Only the new secret opens the keystore, so keep it.", err=True)
                 if wrapping.token is not None and wrapping.token is not store.token:
                     wrapping.token.close()
                 raise

@@ -178,10 +178,14 @@ class SeedRecords(Vault):
         if self.token_seeds is None:
             return 0
         rows = [value for row in self._seed_owners() for value in self._indexed("seeds", *row).values()]
+        return self.token_seeds.sweep(rows, self.known_epochs())
+
+    def known_epochs(self) -> set[tuple[str, int]]:
+        """Key id and number of each epoch for which this keystore may have put seeds into a token."""
         known = {(key_id, epoch) for _, key_id, epoch in self._seed_owners()}
         known |= {(row.key_id, row.epoch) for row in self.epochs()}
         known |= {(row.key_id, row.epoch) for row in self.ceremonies()}
-        return self.token_seeds.sweep(rows, known)
+        return known
 
     def _seed_owners(self) -> list[tuple[str, str, int]]:
         """``(ceremony id, key id, epoch)`` of each ceremony with stored seeds."""

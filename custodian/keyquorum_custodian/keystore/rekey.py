@@ -76,10 +76,11 @@ def reseal(store: Keystore, wrapping: Wrapping) -> None:
 
     Also destroys wrapping keys in tokens that the old scheme or an earlier attempt used. Raises ``STORAGE`` for a value
     that cannot be decrypted, ``UNSUPPORTED`` for an unknown table, and the errors of the scheme. After an error, the
-    old scheme is still in force.
+    old scheme is still in force. After an interrupt, either can be, and the caller must close the store.
     """
     clear_leftovers(store, store.token, wrapping.token)
-    before = token_key_of(store.sealing_record())
+    old_record = store.sealing_record()
+    before = token_key_of(old_record)
     kept = _seeds_after(store, wrapping)
     earlier, made = named_leftovers(store), wrapping.token_key
     if made is not None:
@@ -101,7 +102,8 @@ def reseal(store: Keystore, wrapping: Wrapping) -> None:
             if moving is not None:
                 moving.require_stored()
     except BaseException:
-        if moving is not None:
+        # Ctrl-C during the commit is raised after it. The token then has the only copy of the seeds.
+        if moving is not None and store.sealing_record() == old_record:
             moving.forget_new()
         _clear(store, wrapping.token)
         raise
@@ -145,13 +147,8 @@ def _seeds_after(store: Keystore, wrapping: Wrapping) -> TokenSeeds | None:
         with store.transaction():
             store.put_meta(TOKEN_SEEDS, instance)
     made = TokenSeeds(token, instance, store.custodian_id)
-    made.sweep((), _epochs_of(store))
+    made.sweep((), store.known_epochs())
     return made
-
-
-def _epochs_of(store: Keystore) -> set[tuple[str, int]]:
-    known = {(row.key_id, row.epoch) for row in store.epochs()}
-    return known | {(row.key_id, row.epoch) for row in store.ceremonies()}
 
 
 def _check_tables(store: Keystore) -> None:

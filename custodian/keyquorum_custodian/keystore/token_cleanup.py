@@ -15,15 +15,15 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.keystore.database import RECORD, Vault, blob
-from keyquorum_custodian.keystore.locked import TOKEN_KEYS
+from keyquorum_custodian.keystore.locked import TOKEN_KEYS, TOKEN_SEEDS
 from keyquorum_custodian.keystore.records import SeedRecords
-from keyquorum_custodian.keystore.sealing.record import KEY_ID_SIZE, TokenKey, token_key_of
+from keyquorum_custodian.keystore.sealing.record import KEY_ID_SIZE, Scheme, TokenKey, scheme_of, token_key_of
 from keyquorum_runtime.system.logs import logger
 
 if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.token import Token
 
-__all__ = ["abandon", "clear_leftovers", "name_leftovers", "named_leftovers"]
+__all__ = ["abandon", "clear_leftovers", "leftover_warnings", "name_leftovers", "named_leftovers"]
 
 _MAX: Final = 1 << 20
 _MAX_KEYS: Final = 1024
@@ -74,8 +74,36 @@ def name_leftovers(store: Vault, keys: Iterable[TokenKey]) -> None:
         store.change("DELETE FROM meta WHERE name = ?", TOKEN_KEYS)
 
 
-def clear_leftovers(store: Vault, *tokens: Token | None) -> None:
-    """Destroy the listed keys that are in these tokens.
+def leftover_warnings(store: Vault) -> list[str]:
+    """Names the tokens in which a failed change to ``pkcs11-seeds`` may have left seeds."""
+    if not _instance(store):
+        return []
+    return [
+        f"a failed `change-lock` may have left seeds in the token {label!r}, and no erasure removes them; see"
+        " docs/guides/custodian/keystore.md"
+        for label in sorted({key.label for key in named_leftovers(store)})
+    ]
+
+
+def _instance(store: Vault) -> bytes:
+    rows = store.select("SELECT value FROM meta WHERE name = ?", TOKEN_SEEDS)
+    return blob(rows[0][0]) if rows else b""
+
+
+def _destroy_copied_seeds(store: SeedRecords, token: Token, listed: TokenKey) -> None:
+    from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
+
+    record, instance = store.sealing_record(), _instance(store)
+    in_use = token_key_of(record)
+    if scheme_of(record) is Scheme.PKCS11_SEEDS and in_use is not None and token.keeps(in_use):
+        return
+    # If the listed key is gone, this may be an old copy of a keystore that has moved its seeds there since.
+    if instance and token.has(listed.key_id):
+        TokenSeeds.destroy_all(token, instance, store.custodian_id, store.known_epochs())
+
+
+def clear_leftovers(store: SeedRecords, *tokens: Token | None) -> None:
+    """Destroy the listed keys that are in these tokens, and first the seeds that a failed change has copied there.
 
     If a key cannot be destroyed, this only logs a warning, because the key opens nothing. It stays in the list. The key
     that opens the keystore now is never destroyed, even if it is in the list.
@@ -91,6 +119,7 @@ def clear_leftovers(store: Vault, *tokens: Token | None) -> None:
             continue
         try:
             if token is not None:
+                _destroy_copied_seeds(store, token, key)
                 token.destroy_wrapping_key(key)
                 continue
         except KeyquorumError as error:

@@ -145,6 +145,10 @@ class Token:
 
     # -- all keys ----------------------------------------------------------------------------------------------------
 
+    def has(self, key_id: bytes) -> bool:
+        """Whether the token has a key with this CKA_ID."""
+        return bool(self.session.search(lambda session: _find(session, key_id)))
+
     def mac(self, key_id: bytes, message: bytes) -> bytes:
         """HMAC-SHA-256 with a key in the token (CKM_SHA256_HMAC), 32 bytes."""
         return self.session.call(self.macs([key_id], message))[0]
@@ -161,12 +165,14 @@ class Token:
     def destroy(self, key_id: bytes) -> None:
         """Destroy the keys with this CKA_ID, if there are any."""
 
-        def destroy(session: Any) -> None:
+        def destroy(session: Any) -> int:
             self.session.handles.pop(key_id, None)
-            for found in _find(session, key_id):
-                found.destroy()
+            found = _find(session, key_id)
+            for key in found:
+                key.destroy()
+            return len(found)
 
-        self.session.call(destroy)
+        self.session.search(destroy)
 
     # -- seeds -------------------------------------------------------------------------------------------------------
 
@@ -226,7 +232,7 @@ class Token:
             self.session.handles.update(found)
             return set(found)
 
-        return self.session.call(read, seconds=BULK_SECONDS)
+        return self.session.search(read, seconds=BULK_SECONDS)
 
     def digest(self, key_id: bytes, before: bytes, after: bytes) -> bytes:
         """SHA-256(before ‖ key ‖ after) with C_DigestKey, 32 bytes. Raises ``UNSUPPORTED`` if the token refuses."""

@@ -63,12 +63,20 @@ class TokenSeeds:
     def __init__(self, token: Token, instance: bytes, custodian: str) -> None:
         self.token = token
         self.instance = instance
-        self._label = f"keyquorum seed {custodian}"
+        self._label = _label(custodian)
         self._keys = token.seeds(self._label)
         self._new: list[bytes] = []
         self._doomed: list[bytes] = []
         self._foreign: list[bytes] = []
         self.hashes = self._can_hash()
+
+    @staticmethod
+    def destroy_all(token: Token, instance: bytes, custodian: str, epochs: Collection[tuple[str, int]]) -> None:
+        """Destroy one keystore's seeds of these epochs. This also works in a token that takes no further keys."""
+        tags = {_tag(instance, key_id, epoch) for key_id, epoch in epochs}
+        for object_id in token.seeds(_label(custodian)):
+            if object_id[_RANDOM:] in tags:
+                token.destroy(object_id)
 
     def warnings(self) -> list[str]:
         """Names the seeds of other keystores that the last :meth:`sweep` found, such as the one before a restore."""
@@ -96,14 +104,11 @@ class TokenSeeds:
             self.token.destroy(probe)
         return True
 
-    def _tag(self, key_id: str, epoch: int) -> bytes:
-        return H("keyquorum/v1/token-seed", self.instance, key_id.encode(), u64be(epoch))[: _ID - _RANDOM]
-
     def put(self, ceremony_id: str, key_id: str, epoch: int, index: int, seed: bytes) -> bytes:
         """Store a seed in the token, and return the value for its row. :meth:`forget_new` undoes this.
 
         Raises ``UNSUPPORTED`` if the token computes something else with the seed than this process."""
-        object_id = os.urandom(_RANDOM) + self._tag(key_id, epoch)
+        object_id = os.urandom(_RANDOM) + _tag(self.instance, key_id, epoch)
         self._new.append(object_id)
         self.token.put_seed(object_id, self._label, seed)
         self._keys.add(object_id)
@@ -177,7 +182,7 @@ class TokenSeeds:
         """Destroy keys of these epochs that are not in ``rows``, and return their number. Raises ``UNAVAILABLE`` if one
         cannot be destroyed."""
         self._keys = self.token.seeds(self._label)
-        tags = {self._tag(key_id, epoch) for key_id, epoch in epochs}
+        tags = {_tag(self.instance, key_id, epoch) for key_id, epoch in epochs}
         known = {value[:_ID] for value in rows}
         self._foreign = sorted(found for found in self._keys - known if found[_RANDOM:] not in tags)
         orphans = [found for found in self._keys if found[_RANDOM:] in tags and found not in known]
@@ -185,3 +190,11 @@ class TokenSeeds:
             self.token.destroy(object_id)
             self._keys.discard(object_id)
         return len(orphans)
+
+
+def _label(custodian: str) -> str:
+    return f"keyquorum seed {custodian}"
+
+
+def _tag(instance: bytes, key_id: str, epoch: int) -> bytes:
+    return H("keyquorum/v1/token-seed", instance, key_id.encode(), u64be(epoch))[: _ID - _RANDOM]

@@ -101,6 +101,21 @@ class TokenSession:
         with self._watched():
             return self._thread.call(partial(self._work, work, repeat), seconds)
 
+    def search(self, work: Callable[[Any], T], *, seconds: float = ANSWER_SECONDS) -> T:
+        """:meth:`call` for ``work`` that looks for private keys, and returns a false value if it finds none."""
+        from pkcs11 import Attribute
+
+        def search(session: Any) -> T:
+            found = work(session)
+            if found or list(session.get_objects({Attribute.PRIVATE: True})):
+                return found
+            # A session that has lost its login finds no private keys, and gets no error. They would seem destroyed.
+            self._drop()
+            self._log_in_again()
+            return work(self._session)
+
+        return self.call(search, seconds=seconds)
+
     async def ask(self, work: Callable[[Any], T]) -> T:
         """:meth:`call` for the event loop, which continues meanwhile."""
         with self._watched():
