@@ -67,10 +67,22 @@ def bind(
         list[str] | None,
         typer.Option(help="worker (runs jobs) or agent (runs a service). Default: the volume chooses."),
     ] = None,
+    acpi_programs: Annotated[
+        bool | None,
+        typer.Option(help="Run the programs in the host's ACPI tables. Default: yes, except with SEV-SNP."),
+    ] = None,
 ) -> None:
     """Add a cluster's operators and settings to the image. Measure and boot the result."""
     roles = role or binding.ALL_ROLES
-    binding.bind(image, worker, out, minimum_roster=minimum_roster, scratch_disk=scratch_disk, roles=roles)
+    binding.bind(
+        image,
+        worker,
+        out,
+        minimum_roster=minimum_roster,
+        scratch_disk=scratch_disk,
+        roles=roles,
+        acpi_programs=acpi_programs,
+    )
     _show(out)
     print(f"roles: {', '.join(sorted(set(roles)))}")
 

@@ -18,10 +18,14 @@ from keyquorum_gpu_worker.guest import volume
 from keyquorum_gpu_worker.guest.folder import CLUSTER_ID, MEASURED_SETTINGS, OPERATORS, ROLES, SCRATCH_DISK
 from keyquorum_runtime.disk.files import parse_toml, read_bytes
 
-__all__ = ["ALL_ROLES", "bind", "make_volume", "measured_files"]
+__all__ = ["ALL_ROLES", "bind", "kernel_arguments", "make_volume", "measured_files"]
 
 ALL_ROLES = ("agent", "worker")
 _MIB = 1 << 20
+# The kernel loads the programs in ACPI tables in acpi_init, and erst_init runs a host's lists of memory accesses.
+# acpi=off would leave one processor. Without the programs, the kernel must search the PCI buses itself.
+# ACPI's reset would write to an address that the host chooses.
+_NO_ACPI_PROGRAMS = " initcall_blacklist=acpi_init,erst_init,bert_init pci=lastbus=255 reboot=t"
 
 
 def bind(
@@ -32,6 +36,7 @@ def bind(
     minimum_roster: int | None = None,
     scratch_disk: bool = False,
     roles: Collection[str] = ALL_ROLES,
+    acpi_programs: bool | None = None,
 ) -> None:
     """Write a copy of the image whose initial file system ends with the worker's measured settings."""
     if out.resolve() == image.resolve():
@@ -39,8 +44,19 @@ def bind(
     files = {name: read_bytes(image / name, f"{name} from `make guest`", 2 << 30) for name in FILES}
     measured = measured_files(worker, minimum_roster, scratch_disk=scratch_disk, roles=roles)
     files["initrd"] += cpio.archive({f"measured/{name}": data for name, data in measured.items()})
+    files["cmdline"] += kernel_arguments(_settings(worker), acpi_programs=acpi_programs).encode()
     write_image(out, files)
     (out / ROLES).write_text(" ".join(sorted(set(roles))) + "\n")  # for `attest measure`
+
+
+def kernel_arguments(sections: Collection[str], *, acpi_programs: bool | None = None) -> str:
+    """What to append to the image's command line, for a worker.toml with these sections."""
+    if acpi_programs is None:
+        # SEV-SNP does not measure the host's ACPI tables, and their programs can read all of the guest's memory.
+        acpi_programs = "sev-snp" not in sections
+    if acpi_programs:
+        return ""
+    return _NO_ACPI_PROGRAMS + (" tpm_tis.force=1" if "tpm2" in sections else "")
 
 
 def measured_files(

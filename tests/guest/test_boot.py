@@ -7,14 +7,16 @@ import json
 import shutil
 import socket
 import sqlite3
+import tempfile
 import time
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from deploy.guest.binding import bind
 from deploy.guest.emulator import manufacture_tpm
-from deploy.guest.trial import change_one_byte
+from deploy.guest.trial import change_one_byte, trial
 from keyquorum import KeyPolicy
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.crypto.signing import Identity
@@ -219,3 +221,16 @@ def test_the_nvidia_variant_runs_its_driver_and_does_not_start_without_a_gpu(clu
         error = machine.expect('"error"')["error"]
     assert "nvidia.ko': No such device" in machine.console.read_text(), "the kernel linked and started the module"
     assert "drivernotloaded" in json.dumps(error).lower().replace(" ", ""), "the worker found the driver's library"
+
+
+def test_a_guest_without_acpi_programs_runs_a_job_and_can_stop(built, tmp_path):
+    (tmp_path / "run.sh").write_text("echo done")
+    (tmp_path / "job.toml").write_text('entrypoint = "sh run.sh"\nclassification = "research"\n')
+    with tempfile.TemporaryDirectory() as folder, trial(Path(folder), built) as own:
+        bind(built, own.layout.worker, own.image, acpi_programs=False)
+        with own.boot(own.volume(enrol=True), options=("-smp", "2")) as machine:
+            own.client.key_create("demo")
+            own.accept_image(own.enrol(machine))
+            own.submit(tmp_path, "demo")
+            assert machine.expect("job done")["outcome"] == "completed"
+        assert refusal_at_start(own, changed_volume(own.volume(), {"unknown": 1}))["reason"] == "MALFORMED"

@@ -1,4 +1,4 @@
-"""The host gets no message of the guest's kernel. A job can write its data there, as the name of a process.
+"""The guest's kernel gives its host neither memory nor messages. A job can write to these, as the name of a process.
 
 These boots have the image's kernel, arguments and ``init``. A script takes the worker's place."""
 
@@ -15,6 +15,7 @@ import time
 import pytest
 
 from deploy.guest import cpio
+from deploy.guest.binding import kernel_arguments
 from deploy.guest.build import _CMDLINE
 from deploy.guest.packages import Archive, pinned
 from deploy.images.role_files import ROOT
@@ -23,7 +24,7 @@ SECRET = "patient-0815"
 # Without a stack, the program crashes. The last line stands for a panic, which the host can cause with a failing disk.
 WORKER = f"""#!/usr/sbin/busybox sh
 sh -c 'printf {SECRET} >/proc/self/comm; ulimit -s 64; f() {{ f; }}; f' 2>/dev/null
-echo the job has ended
+echo the job has ended on $(nproc) processors
 sleep 1
 echo c >/proc/sysrq-trigger
 """
@@ -55,14 +56,15 @@ def image(tmp_path_factory):
     return folder
 
 
-def console_of(image, *options, sysrq=b""):
+def console_of(image, *options, sysrq=b"", arguments=""):
     """Boots without a network, and sends the key ``sysrq`` again and again until the machine stops."""
     monitor, theirs = socket.socketpair()
+    cmdline = _CMDLINE + arguments
     command = [
         *("qemu-system-x86_64", "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none", "-m", "256"),
         *("-accel", "tcg", "-machine", "q35,smm=off,sata=off"),
         *("-chardev", f"stdio,id=console,logfile={image}/console", "-serial", "chardev:console"),
-        *("-kernel", next(image.glob("boot/vmlinuz-*")), "-initrd", image / "initrd", "-append", _CMDLINE),
+        *("-kernel", next(image.glob("boot/vmlinuz-*")), "-initrd", image / "initrd", "-append", cmdline),
         *("-drive", f"if=none,id=root,format=raw,readonly=on,file={image}/root.squashfs"),
         *("-device", "virtio-blk-pci,drive=root,serial=keyquorum-root"),
         *("-chardev", f"socket,id=monitor,fd={theirs.fileno()}", "-mon", "monitor,mode=control", *options),
@@ -98,3 +100,16 @@ def test_a_panic_leaves_no_log_in_the_hosts_store_for_errors(image, tmp_path):
     memory = f"memory-backend-file,id=store,mem-path={store},size=64K,share=on"
     console_of(image, "-object", memory, "-device", "acpi-erst,memdev=store")
     assert store.read_bytes().count(b"CPER") == 0  # each record begins with this
+
+
+@pytest.mark.parametrize(("section", "leaked"), [("tdx", b"c"), ("sev-snp", b"")])
+def test_only_evidence_that_covers_acpi_tables_lets_their_programs_read_memory(image, tmp_path, section, leaked):
+    def byte_at(name, space, address):
+        region = b"\x5b\x80R" + name + bytes([space, 0x0C]) + address.to_bytes(4, "little") + b"\x01"
+        return region + b"\x5b\x81\x0bR" + name + b"\x01F" + name + b"\x08"
+
+    # This program stores the first byte of the kernel's arguments in the debug port.
+    (tmp_path / "table").write_bytes(byte_at(b"MEM", 0, 0x20000) + byte_at(b"OUT", 1, 0xE9) + b"\x70FMEMFOUT")
+    options = "-smp", "2", "-acpitable", f"sig=SSDT,data={tmp_path}/table", "-debugcon", f"file:{tmp_path}/port"
+    assert "on 2 processors" in console_of(image, *options, arguments=kernel_arguments([section]))
+    assert (tmp_path / "port").read_bytes() == leaked

@@ -10,7 +10,7 @@ import tomllib
 import pytest
 
 from deploy.guest import cpio
-from deploy.guest.binding import make_volume, measured_files
+from deploy.guest.binding import kernel_arguments, make_volume, measured_files
 from deploy.guest.packages import Archive, digest_of, pinned
 from deploy.guest.toolbox import run
 from keyquorum_core.crypto.signing import Identity
@@ -197,3 +197,17 @@ def test_neither_mirror_nor_cache_can_change_a_package(tmp_path):
         package.write_bytes(package.read_bytes() + b"\n")
     with pytest.raises(UnavailableError, match="apt-helper failed"):
         archive.unpack(pins, tmp_path / "root")
+
+
+@pytest.mark.parametrize(
+    ("sections", "wanted", "runs"),
+    [
+        (["sev-snp"], None, False),
+        (["sev-snp", "tpm2"], None, False),
+        (["sev-snp"], True, True),
+        (["tdx"], None, True),
+        (["tpm2"], False, False),
+    ],
+)
+def test_an_image_for_snp_runs_no_acpi_programs_by_default(sections, wanted, runs):
+    assert ("initcall_blacklist=acpi_init" not in kernel_arguments(sections, acpi_programs=wanted)) is runs
