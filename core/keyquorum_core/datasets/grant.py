@@ -211,27 +211,31 @@ class Grant(JsonRecord, SignedRecord):
 
     def require_job(self, manifest: Manifest) -> None:
         """Raises :class:`RefusedError` (``GRANT``, ``REGION``) unless the grant allows this job."""
+        self.require_made_for(manifest)
+        self.require_allowed_review(manifest)
+
+    def require_made_for(self, manifest: Manifest) -> None:
+        """The part of :meth:`require_job` that protects the data's owner."""
         self._require_grantee(manifest.owner, manifest.owner_identity.fingerprint)
         if self.entrypoint_sha256:
             self._require_code(manifest)
         if (self.outputs or self.review_outputs) and manifest.options.egress:
             asked = ", ".join(manifest.options.egress)
             raise self._refusal(Reason.GRANT, "limits the outputs, so it allows no connections", "no egress", asked)
-        # The data's owner could add a review while the job waits, and so read the grantee's own data in the result.
-        if self.has_unwanted_review(manifest):
-            raise RefusedError(
-                Reason.GRANT,
-                f"grant {self.id} lets the data's owner read the results, but the job allows no review",
-                next_step="If that owner may read them, submit the job again, without `allow_review = false`.",
-            )
         # The host sees the sizes and times of the packets between ranks, and a job can choose them.
         if manifest.options.nodes > self.most_nodes:
             raise self._refusal(Reason.GRANT, "allows fewer machines", self.most_nodes, manifest.options.nodes)
         _require_regions(self.regions, manifest, f"grant {self.id}")
 
-    def has_unwanted_review(self, manifest: Manifest) -> bool:
-        """Whether the grant asks for a review that this job rules out."""
-        return bool(self.review_outputs) and self.data_sha256 in manifest.options.no_review
+    def require_allowed_review(self, manifest: Manifest) -> None:
+        """Raises :class:`RefusedError` (``GRANT``) if the grant asks for a review that this job rules out."""
+        # The data's owner could add a review while the job waits, and so read the grantee's own data in the result.
+        if self.review_outputs and self.data_sha256 in manifest.options.no_review:
+            raise RefusedError(
+                Reason.GRANT,
+                f"grant {self.id} lets the data's owner read the results, but the job allows no review",
+                next_step="If that owner may read them, submit the job again, without `allow_review = false`.",
+            )
 
     def require_decrypting(self, owner: str, fingerprint: str) -> None:
         """Raises :class:`RefusedError` (``GRANT``) unless the grant lets this owner get the data's key."""

@@ -183,7 +183,7 @@ class CustodianServer:
         if node.config.witness_listen:
             from keyquorum_runtime.listeners.witness_http import WitnessListener
 
-            self._witness = WitnessListener(node.witness, report)
+            self._witness = WitnessListener(node.witness, report, self.changed.is_set)
             self.witness_address = await self._witness.start(node.config.witness_listen)
         watch = keep_running(watch_certificates, node, self.metrics)
         loops = self._prepare_windows, self._flush, self._test_keystore, self._copies.keep_tails

@@ -32,6 +32,8 @@ _NOTES_BYTES = 256 << 10
 _FREE_HEADER_BYTES = 3 << 20  # the coordinator's store allows a little more than the output limit
 _MOST_VISITS = 5 * MAX_ENTRIES
 _MOST_LINKS = 40
+# A damaged disk gives more errors than EIO: ext4 reports a wrong checksum as EBADMSG.
+_CAUSED_BY_JOBS = (errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP)
 _NO_ROOM = f"left out: over the limit {setting('output_mib')}"
 _TOO_MANY = "left out: too many files or levels of folders"
 
@@ -119,7 +121,7 @@ class _Collector:
             else:
                 self._note(name, "left out: a socket or FIFO")
         except OSError as error:
-            self.disk_failed |= error.errno == errno.EIO
+            self.disk_failed |= error.errno not in _CAUSED_BY_JOBS
             self._note(name, "left out: not readable")
 
     def _enter(self, path: str, name: str, parents: tuple[str, ...], only_new: bool) -> None:
@@ -164,7 +166,7 @@ class _Collector:
         try:
             return os.lstat(path).st_mode
         except OSError as error:
-            self.disk_failed |= error.errno == errno.EIO
+            self.disk_failed |= error.errno not in _CAUSED_BY_JOBS
             return 0
 
     def _add(self, path: str, name: str, found: os.stat_result) -> None:

@@ -189,7 +189,8 @@ class ScratchFolder:
     def mark_filled(self) -> None:
         """Call this when the bundle's files are in place. It visits each. Raises :class:`UnavailableError`."""
         try:
-            for folder, _, names in os.walk(self.work):
+            # The host could let a listing fail, so that inputs go into the result, and to its reviewers.
+            for folder, _, names in os.walk(self.work, onerror=_raise):
                 self._inputs.update(_stamp(os.lstat(f"{folder}/{name}")) for name in names)
         except OSError as error:
             raise failure("the bundle could not be unpacked", error) from None
@@ -218,6 +219,10 @@ class ScratchFolder:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.remove()
+
+
+def _raise(error: OSError) -> None:
+    raise error
 
 
 def _stamp(found: os.stat_result) -> tuple[int, int, int]:

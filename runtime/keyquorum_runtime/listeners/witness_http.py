@@ -81,7 +81,7 @@ async def _body(request: Request) -> bytes:
     return bytes(data)
 
 
-def witness_app(witness: CheckpointWitness, report: _Report) -> Starlette:
+def witness_app(witness: CheckpointWitness, report: _Report, is_locked: Callable[[], bool]) -> Starlette:
     """Create the HTTP application for a witness.
 
     For each unexpected exception, ``report`` is called with the path, the number of the log entry and the exception.
@@ -97,6 +97,9 @@ def witness_app(witness: CheckpointWitness, report: _Report) -> Starlette:
     async def add_checkpoint(request: Request) -> Response:
         try:
             asked = AddCheckpoint.parse(await _body(request))
+            # A caller could hold a request open, and get a cosignature after the lock.
+            if is_locked():
+                raise UnavailableError(Reason.UNAVAILABLE, "the witness is locked")
             lines = witness.cosign(asked.old_size, asked.proof, asked.checkpoint)
         except KeyquorumError as error:
             if error.reason is Reason.LEDGER_CONFLICT:
@@ -124,5 +127,7 @@ def witness_app(witness: CheckpointWitness, report: _Report) -> Starlette:
 class WitnessListener(HttpListener):
     """Runs the HTTP service of a witness in the current event loop."""
 
-    def __init__(self, witness: CheckpointWitness, report: _Report) -> None:
-        super().__init__(witness_app(witness, report))
+    def __init__(
+        self, witness: CheckpointWitness, report: _Report, is_locked: Callable[[], bool] = lambda: False
+    ) -> None:
+        super().__init__(witness_app(witness, report, is_locked))

@@ -118,3 +118,23 @@ async def test_a_lock_right_after_an_unlock_is_not_lost(committee):
         await lock.done_writing()
         await lock
         assert await is_locked_soon(task)
+
+
+async def test_the_witness_takes_no_checkpoint_after_the_lock(committee):
+    config = committee.directory(NAME) / "custodian.toml"
+    config.write_text(config.read_text().replace('witness_listen = ""', 'witness_listen = "127.0.0.1:0"'))
+    node, asked = committee.open(NAME), []
+    node.witness.cosign = lambda *request: asked.append(request) or []
+    body = b"old 0\n\na checkpoint\n"
+    async with serving(node) as (ready, admin, task):
+        reader, writer = await asyncio.open_connection(*ready["witness"].split(":"))
+        with closing(writer):
+            writer.write(b"POST /add-checkpoint HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % len(body))
+            await asyncio.sleep(0.2)
+            await admin.Seal(pb.SealRequest())
+            await asyncio.sleep(0.5)
+            writer.write(body)
+            with suppress(ConnectionError):
+                await reader.readline()
+            assert await is_locked_soon(task)
+    assert not asked

@@ -45,22 +45,40 @@ def test_a_clock_that_is_set_back_hides_no_file_of_the_job(folder, monkeypatch, 
     assert (sorted(outputs.files), outputs.summary) == (["model", "workdir/errors", "workdir/table"], "")
 
 
-@pytest.mark.parametrize("failing", ["errors", "output"])
-def test_under_limits_a_read_that_the_host_lets_fail_hides_no_allowed_file(folder, monkeypatch, failing):
+def failing(call, name, number):
+    def from_bad_disk(path):
+        if os.path.basename(path) == name:
+            raise OSError(number, os.strerror(number))
+        return call(path)
+
+    return from_bad_disk
+
+
+@pytest.mark.parametrize("name", ["errors", "output"])
+@pytest.mark.parametrize("number", [errno.EIO, errno.EBADMSG, errno.EUCLEAN, errno.EILSEQ, errno.ENOMEM])
+def test_under_limits_no_error_of_the_machine_hides_an_allowed_file(folder, monkeypatch, name, number):
     write(folder.output, {"mean": "1", "errors": "3"})
-    data, lstat = JobData(None), os.lstat
+    data = JobData(None)
     data.limits = {"mean": 16, "errors": 16}
     data.screen(JobRun("completed", 0, "", bytearray(), {}, 0.0))
-
-    def from_bad_disk(path):
-        if os.path.basename(path) == failing:
-            raise OSError(errno.EIO, "Input/output error")
-        return lstat(path)
-
     with monkeypatch.context() as patch:
-        patch.setattr(os, "lstat", from_bad_disk)
+        patch.setattr(os, "lstat", failing(os.lstat, name, number))
         outputs = collect_outputs(folder, 1 << 20)
     refused(Reason.STORAGE, data.allowed, outputs)
+
+
+@pytest.mark.parametrize("target", ["nothing", "mean/below", "x" * 300, "link"], ids=lambda each: each[:10])
+def test_a_bad_link_of_the_job_is_no_error_of_the_disk(folder, target):
+    write(folder.output, {"mean": "1"})
+    (folder.output / "link").symlink_to(target)
+    assert not collect_outputs(folder, 1 << 20).disk_failed
+
+
+def test_a_listing_that_fails_does_not_turn_inputs_into_outputs(folder, monkeypatch):
+    write(folder.work, {"weights": "not for the reviewer"})
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", failing(os.scandir, "work", errno.EIO))
+        refused(Reason.STORAGE, folder.mark_filled)
 
 
 @pytest.mark.parametrize("by_digest", [False, True])
@@ -84,3 +102,16 @@ def test_a_job_can_forbid_a_review_that_its_grant_has_already(room):
     room.ward.grant_create("set", to="alice", until="1d", review_outputs=True)
     error = refused(Reason.GRANT, lambda: room.lab.submit(settings.parent, key=room.running.key))
     assert "allows no review" in error.message
+
+
+def test_a_revoked_grant_with_a_review_is_reported_as_revoked(room):
+    room.ward.grant_revoke(room.ward.grant_create("set", to="alice", until="1d", review_outputs=True).id)
+    refused(Reason.REVOKED, lambda: room.lab.submit(room.job(START), key=room.running.key))
+
+
+def test_a_request_cannot_offer_a_review_that_its_job_forbids(room):
+    room.ward.grant_reviews()
+    settings = room.job(START) / "job.toml"
+    settings.write_text("allow_review = false\n" + settings.read_text())
+    error = refused(Reason.MALFORMED, lambda: room.lab.grant_request("ward/set", settings.parent, review_outputs=True))
+    assert "allow_review" in str(error)

@@ -112,6 +112,8 @@ class ReviewMethods:
             raise wrong("folder", "a job without [secrets], which could change what reviewed code does", folder)
         if found.settings.options.egress and (terms.outputs or review_outputs):
             raise wrong("folder", "a job without [egress], because its outputs are limited or reviewed", folder)
+        if review_outputs and not found.settings.allow_review:
+            raise wrong("folder", "a job without `allow_review = false`, because the request offers a review", folder)
         settings = await resolve(self._session, found.settings.overridden(), {entry or data: GRANTED})
         settings = await asyncio.to_thread(exactly, found, settings)
         subjects = await asyncio.to_thread(found.subjects, progress=report)

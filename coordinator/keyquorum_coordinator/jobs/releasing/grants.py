@@ -157,15 +157,19 @@ class Grants:
         unwanted, ended, for_other_jobs = (list[RefusedError]() for _ in range(3))
         for grant, row in sorted(grants, key=lambda each: (-each[0].issued_at, each[1].grant_id)):
             try:
-                grant.require_job(manifest)
+                grant.require_made_for(manifest)
             except RefusedError as error:
-                is_unwanted = grant.has_unwanted_review(manifest) and not row.revoked
-                (unwanted if is_unwanted else for_other_jobs).append(error)
+                for_other_jobs.append(error)
                 continue
             try:
                 grant.require_in_force(int(self._clock()), revoked=row.revoked)
             except RefusedError as error:
                 ended.append(error)
+                continue
+            try:  # last, because a client also rules out the review of a grant that has ended
+                grant.require_allowed_review(manifest)
+            except RefusedError as error:
+                unwanted.append(error)
                 continue
             return pb.DataInput(header=stored, grant=row.envelope)
         if not is_foreign:  # custodians know whether the job's owner has inherited it
