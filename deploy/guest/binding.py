@@ -24,8 +24,9 @@ ALL_ROLES = ("agent", "worker")
 _MIB = 1 << 20
 # The kernel loads the programs in ACPI tables in acpi_init, and erst_init runs a host's lists of memory accesses.
 # acpi=off would leave one processor. Without the programs, the kernel must search the PCI buses itself.
+# Its driver for PCIe hot plugging would take over QEMU's root ports, and switch their devices off.
 # ACPI's reset would write to an address that the host chooses.
-_NO_ACPI_PROGRAMS = " initcall_blacklist=acpi_init,erst_init,bert_init pci=lastbus=255 reboot=t"
+_NO_ACPI_PROGRAMS = " initcall_blacklist=acpi_init,erst_init,bert_init pci=lastbus=255 pcie_ports=compat reboot=t"
 
 
 def bind(

@@ -56,7 +56,7 @@ def image(tmp_path_factory):
     return folder
 
 
-def console_of(image, *options, sysrq=b"", arguments=""):
+def console_of(image, *options, sysrq=b"", arguments="", root_bus="pcie.0"):
     """Boots without a network, and sends the key ``sysrq`` again and again until the machine stops."""
     monitor, theirs = socket.socketpair()
     cmdline = _CMDLINE + arguments
@@ -66,8 +66,8 @@ def console_of(image, *options, sysrq=b"", arguments=""):
         *("-chardev", f"stdio,id=console,logfile={image}/console", "-serial", "chardev:console"),
         *("-kernel", next(image.glob("boot/vmlinuz-*")), "-initrd", image / "initrd", "-append", cmdline),
         *("-drive", f"if=none,id=root,format=raw,readonly=on,file={image}/root.squashfs"),
-        *("-device", "virtio-blk-pci,drive=root,serial=keyquorum-root"),
         *("-chardev", f"socket,id=monitor,fd={theirs.fileno()}", "-mon", "monitor,mode=control", *options),
+        *("-device", f"virtio-blk-pci,drive=root,serial=keyquorum-root,bus={root_bus}"),
     ]
     send_break = {"execute": "chardev-send-break", "arguments": {"id": "console"}}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "pass_fds": [theirs.fileno()]}
@@ -113,3 +113,8 @@ def test_only_evidence_that_covers_acpi_tables_lets_their_programs_read_memory(i
     options = "-smp", "2", "-acpitable", f"sig=SSDT,data={tmp_path}/table", "-debugcon", f"file:{tmp_path}/port"
     assert "on 2 processors" in console_of(image, *options, arguments=kernel_arguments([section]))
     assert (tmp_path / "port").read_bytes() == leaked
+
+
+def test_a_disk_behind_a_root_port_works_without_acpi_programs(image):
+    port = "-device", "pcie-root-port,id=p1,chassis=1"
+    assert "has ended" in console_of(image, *port, root_bus="p1", arguments=kernel_arguments(["sev-snp"]))

@@ -95,7 +95,8 @@ def _destroy_copied_seeds(store: SeedRecords, token: Token, listed: TokenKey) ->
 
     record, instance = store.sealing_record(), _instance(store)
     in_use = token_key_of(record)
-    if scheme_of(record) is Scheme.PKCS11_SEEDS and in_use is not None and token.keeps(in_use):
+    # The token in use can have a second name, as a member of a group of modules does.
+    if scheme_of(record) is Scheme.PKCS11_SEEDS and in_use and (token.keeps(in_use) or token.has(in_use.key_id)):
         return
     # If the listed key is gone, this may be an old copy of a keystore that has moved its seeds there since.
     if instance and token.has(listed.key_id):

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_custodian.cli.sealing import change_lock
 from keyquorum_custodian.keystore.rekey import reseal
 from keyquorum_custodian.keystore.sealing.record import Scheme
@@ -126,3 +126,16 @@ def test_an_interrupted_change_does_not_call_the_valid_shares_void(committee, tm
     with pytest.raises(KeyboardInterrupt):
         change_lock(committee.directory(ME), "slip39", shares="2/3", share_dir=tmp_path / "shares")
     assert "Only the new secret opens" in capsys.readouterr().err
+
+
+@needs_softhsm
+def test_a_clean_up_under_another_name_of_the_token_keeps_the_seeds(committee, token, monkeypatch):
+    """A group of modules and each of its members have different names, but the same keys."""
+    fail_to_move(committee, token)
+    with monkeypatch.context() as patch:
+        patch.setattr(token.session, "serial", "group")
+        patch.setattr("keyquorum_custodian.keystore.sealing.token_session._serial", lambda _: "group")
+        lock_with(committee, token, Scheme.PKCS11_SEEDS)
+    with pytest.raises(StateError):
+        lock_with(committee, token, Scheme.PKCS11)
+    assert len(token.seeds(SEEDS)) == 4

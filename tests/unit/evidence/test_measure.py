@@ -23,6 +23,7 @@ from keyquorum_core.offline.measure.pe_image import authenticode_sha384
 from keyquorum_core.offline.measure.sev_snp import CPU_MODELS, DirectBoot, cpu_signature, snp_measurement
 from keyquorum_core.offline.measure.tdx import direct_boot_rtmrs, tdx_mrtd
 from tests.support.machines.firmware import CODE, SEV_SECTIONS, TDVF_SECTIONS, firmware, pe_image
+from tests.support.machines.guest import ovmf
 
 BOOT = DirectBoot(b"a kernel", b"an initrd", "console=ttyS0")
 GUESTS: dict[str, tuple[int, str, DirectBoot | None, int]] = {
@@ -261,3 +262,14 @@ def test_the_command_prints_what_reference_values_take(tmp_path: Path, capsys: p
     for command in ("snp", "tdx"):
         assert run(["attest", "measure", command, "--help"]) == 0
         assert "Not covered" in capsys.readouterr().out
+
+
+def test_firmware_that_takes_unchecked_files_does_not_get_into_reference_values(tmp_path, capsys):
+    def measure(volume, *more):
+        (file := tmp_path / "fw").write_bytes(firmware(patch={0: ovmf(volume)}))
+        status = run(["attest", "measure", "snp", f"--ovmf={file}", "--vcpus=1", f"--kernel={file}", *more])
+        return status, "etc/boot/shim" in capsys.readouterr().err
+
+    assert measure(b"etc/boot-menu-wait\0") == (0, False)
+    assert measure(b"etc/boot/\0") == (0, True)
+    assert measure(b"etc/boot/\0", f"--into={tmp_path}/values.json", "--role=worker") == (1, True)

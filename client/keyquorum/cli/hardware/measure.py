@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum.cli.ui import output
+from keyquorum_core.errors import Reason, RefusedError
 
 if TYPE_CHECKING:
     from keyquorum_core.offline.measure.sev_snp import DirectBoot
@@ -76,18 +77,25 @@ def snp(
     measurement does not include what the guest loads after its launch; the image itself must verify that.
     """
     from keyquorum.admin.operators.reference_values import add_snp
-    from keyquorum_core.offline.measure.sev_snp import snp_measurement
+    from keyquorum_core.offline.measure.sev_snp import snp_measurement, takes_unchecked_files
 
     roles = roles_for_entry(into, name, role, image)
     boot = _boot(image, kernel, initrd, cmdline)
+    firmware = _read(ovmf, "firmware image", _MAX_FIRMWARE)
     measurement = snp_measurement(
-        _read(ovmf, "firmware image", _MAX_FIRMWARE),
+        firmware,
         cpus=vcpus,
         signature=_signature(cpu),
         guest_features=guest_features,
         hypervisor=hypervisor,
         boot=boot,
     )
+    if boot is not None and takes_unchecked_files(firmware):
+        risk = "this firmware can let the host start any kernel under this measurement, as the file etc/boot/shim"
+        step = "Build the firmware as docs/guides/worker/guest.md describes."
+        if into is not None:
+            raise RefusedError(Reason.UNSUPPORTED, risk, next_step=step)
+        output.note(f"WARNING: {risk}. {step}")
     if into is not None:
         add_snp(into, measurement.hex(), name=name, roles=roles)
     _show({"measurement": measurement.hex()}, as_json)

@@ -34,9 +34,10 @@ from keyquorum_core.offline.measure.firmware_image import (
     SevSection,
     parse_firmware,
 )
+from keyquorum_core.offline.measure.firmware_volumes import packed_volumes
 from keyquorum_core.offline.measure.vmsa import HYPERVISORS, RESET_ADDRESS, vmsa_page
 
-__all__ = ["CPU_MODELS", "DirectBoot", "cpu_signature", "snp_measurement"]
+__all__ = ["CPU_MODELS", "DirectBoot", "cpu_signature", "snp_measurement", "takes_unchecked_files"]
 
 _PAGE_INFO = struct.Struct("<48s48sHB5xQ")
 _ZEROS = bytes(48)
@@ -97,6 +98,11 @@ def cpu_signature(family: int, model: int, stepping: int) -> int:
         )
     extended = max(family - 0xF, 0)
     return extended << 20 | model >> 4 << 16 | min(family, 0xF) << 8 | (model & 0xF) << 4 | stepping
+
+
+def takes_unchecked_files(image: bytes) -> bool:
+    """Whether this firmware takes files ``etc/boot/*`` from the host, of which the kernel hashes cover only some."""
+    return any(b"etc/boot/\0" in each for each in (image, *packed_volumes(image)))
 
 
 def snp_measurement(
