@@ -67,6 +67,9 @@ class ConfinedCommand:
         os.chdir(f"{INSIDE}/code")
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
+        name = self.arguments[0]
+        for place in [""] if "/" in name else os.get_exec_path(self.environment):
+            own_root.require_inner_program(os.path.join(place, name))
         os.execvpe(self.arguments[0], list(self.arguments), self.environment)  # noqa: S606 - no shell wanted
 
 

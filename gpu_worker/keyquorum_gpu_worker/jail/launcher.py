@@ -272,9 +272,10 @@ class _Launcher:
         self.step("signals", _default_signals)
         self.step("limits", self._set_limits)
         self._give_up_privileges(lambda: _die_with(supervisor))
+        # An image's links or WORKDIR could lead through /proc/self/fd to the machine's root folder.
+        self.step("descriptors", lambda: self._close_descriptors(to_supervisor.fileno()))
         self.step("landlock", lambda: self._confine_files(supervisor=False))
         self.step("folder", lambda: os.chdir(spec.folder))
-        self.step("descriptors", lambda: self._close_descriptors(to_supervisor.fileno()))
         self.step("seccomp", lambda: self._filter_calls(to_supervisor))
         if spec.waits and not os.read(self._report, 1):  # the worker has given up the job
             os._exit(REFUSED_STATUS)
@@ -305,6 +306,8 @@ class _Launcher:
         program = find_program(arguments[0], environment.get("PATH", ""), self._spec.folder)
         if program is None:
             raise FileNotFoundError(errno.ENOENT, "no such program", arguments[0])
+        if self._layers["own_root"]:
+            own_root.require_inner_program(program)
         os.execve(program, (program, *arguments[1:]), environment)  # noqa: S606 - no shell wanted
 
     def _set_limits(self) -> None:

@@ -10,6 +10,7 @@ the machine's folders are shown through overlays, in which a socket is only a na
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import stat
@@ -18,13 +19,16 @@ from dataclasses import dataclass
 
 from keyquorum_gpu_worker.jail import kernel
 
-__all__ = ["PRIVATE", "TERMINALS", "View", "inside", "replace_root"]
+__all__ = ["PRIVATE", "TERMINALS", "View", "inside", "replace_root", "require_inner_program"]
 
 PRIVATE = ("/tmp", "/dev/shm")  # noqa: S108 - the job gets its own empty, limited file systems there
 TERMINALS = "/dev/pts"
 _STAGE = "/dev"  # it exists everywhere, and no job sees it as a whole
 _SKELETON, _EMPTY, _ROOT = (f"{_STAGE}/{name}" for name in ("skeleton", "empty", "root"))
 _WITHOUT_SOCKETS = ("/proc", "/sys")
+_INTERPRETER = re.compile(rb"#![ \t]*([^ \t\n\0]+)")
+_SCRIPT_BYTES = 256  # Linux reads no more to find a script's interpreter
+_MOST_INTERPRETERS = 8  # Linux follows fewer
 _LINKS = {
     "/dev/fd": "/proc/self/fd",
     "/dev/stdin": "fd/0",
@@ -80,6 +84,24 @@ def replace_root(view: View, *, hide_sockets: bool) -> bool:
     for path in (*view.writable, *PRIVATE, TERMINALS):
         kernel.set_read_only(path, False, recursive=False)
     return hidden
+
+
+def require_inner_program(program: str) -> None:
+    """Raises :class:`OSError` if executing ``program`` would run this process's own file from a writable mount.
+
+    /proc/self/exe still leads to the old root. A program that starts there could change that file's mode.
+    """
+    own = os.stat("/proc/self/exe")
+    for _ in range(_MOST_INTERPRETERS):
+        if not os.path.isfile(program):
+            return
+        if os.path.samestat(os.stat(program), own) and not os.statvfs(program).f_flag & os.ST_RDONLY:
+            raise OSError(errno.EPERM, "the program or its interpreter is outside the jail")
+        with open(program, "rb") as file:
+            script = _INTERPRETER.match(file.read(_SCRIPT_BYTES))
+        if script is None:
+            return
+        program = os.fsdecode(script[1])
 
 
 def inside(path: str, folders: Iterable[str]) -> bool:
