@@ -81,7 +81,10 @@ class Agent:
 
     def keeper(self):
         """The id of the other process with this agent's command line."""
-        (found,) = set(processes_with(str(self.config))) - {self.process.pid}
+        others = set(processes_with(str(self.config))) - {self.process.pid}
+        if len(others) > 1:  # one copies the command's output, outside of the keeper's namespace
+            others = {pid for pid in others if not os.path.samefile(f"/proc/{pid}/ns/pid", "/proc/self/ns/pid")}
+        (found,) = others
         return found
 
     def __enter__(self):

@@ -14,9 +14,10 @@ import os
 import select
 import signal
 import socket
+import stat
 import time
 from contextlib import suppress
-from typing import Final
+from typing import Final, NoReturn
 
 from keyquorum_gpu_worker.agent.confinement import ConfinedCommand
 from keyquorum_gpu_worker.agent.folder import Folder
@@ -41,6 +42,7 @@ def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
         if for_command:
             os.closerange(3, theirs.fileno())
             os.closerange(theirs.fileno() + 1, 1 << 20)
+            _hide_output_files()
             kernel.unshare(kernel.CLONE_NEWPID)
         if not os.fork():
             _Keeper(theirs).run(folder)
@@ -48,6 +50,33 @@ def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
         _say(theirs, error=str(error) if isinstance(error, OSError) else type(error).__name__)
     finally:
         os._exit(0)
+
+
+def _hide_output_files() -> None:
+    """Put a pipe before each file or terminal. A command could empty the file, change its mode, or read typed keys."""
+    together = os.path.sameopenfile(1, 2)  # one pipe keeps the order of their lines
+    for outputs in [(1, 2)] if together else [(1,), (2,)]:
+        if stat.S_IFMT(os.fstat(outputs[0]).st_mode) in (stat.S_IFIFO, stat.S_IFSOCK):
+            continue
+        reader, writer = os.pipe()
+        if not os.fork():  # the keeper itself must never wait for a write
+            os.close(writer)
+            _copy_output(reader, outputs[0])
+        for output in outputs:
+            os.dup2(writer, output)
+        os.close(reader)
+        os.close(writer)
+
+
+def _copy_output(reader: int, output: int) -> NoReturn:
+    """This process keeps the agent's connection open, so the agent waits for the command's last lines."""
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, signal.SIG_IGN)
+    while data := os.read(reader, 1 << 16):
+        with suppress(OSError):  # a full disk must not end the service
+            while data:
+                data = data[os.write(output, data) :]
+    os._exit(0)
 
 
 def _say(agent: socket.socket, **message: object) -> None:

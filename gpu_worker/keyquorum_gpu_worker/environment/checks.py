@@ -164,7 +164,10 @@ def _install_and_run(scratch: Path, *, image: bool) -> str:
         if image:
             return _run_image(software.work, folder, user)
         setup = Setup(python=software.work / "bin" / "python", readable=(software.work,))
-        run = _run(("python", "-c", "import keyquorum_check"), folder, user, _SMALL, setup)
+        try:
+            run = _run(("python", "-c", "import keyquorum_check"), folder, user, _SMALL, setup)
+        except RefusedError as error:
+            return f"{error.message}: {error.actual}"
         return _causes(run, ["packages"])["packages"]
 
 

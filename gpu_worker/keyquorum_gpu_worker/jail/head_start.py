@@ -39,7 +39,7 @@ class HeadStart:
         with contextlib.suppress(KeyquorumError, OSError), contextlib.ExitStack() as on_error:
             user = choose_user(scratch)
             folder = on_error.enter_context(ScratchFolder(scratch, user))
-            spec = specify(entrypoint, folder, resources, user, setup)  # raises if the entrypoint is in the bundle
+            spec = specify(entrypoint, folder, resources, user, setup)
             begun = cls(folder, user, spec, launcher := spare.take())
             on_error.callback(begun.close)
             with launcher.spec:

@@ -38,9 +38,10 @@ from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, notification
 from keyquorum_gpu_worker.jail.served_files import ServedFiles, ThreadNames, stand_ins
 from keyquorum_gpu_worker.jail.served_sockets import Loopback, ServedSockets
 
-__all__ = ["OWN_FOLDERS", "REFUSED_STATUS", "TEMPLATE", "JailSpec", "find_program", "main"]
+__all__ = ["NO_PROGRAM", "OWN_FOLDERS", "REFUSED_STATUS", "TEMPLATE", "JailSpec", "find_program", "main"]
 
 REFUSED_STATUS = 125
+NO_PROGRAM = "no such program"
 TEMPLATE = "template"
 """With this argument after FD, the process gets no job, but makes a launcher for each request on FD."""
 _MAX_SPEC = 16 << 20
@@ -197,7 +198,8 @@ class _Launcher:
         own = [*spec.writable, shared, names]
         texts = dict(spec.texts)
         texts["/etc/hosts"] = texts.get("/etc/hosts", "") + f"127.0.0.1 {socket.gethostname()}\n"
-        files = ServedFiles(shared, spec.mounts, stand_ins(others, texts, list(spec.mounts)), own)
+        places = stand_ins(others, texts, list(spec.mounts), other_user=spec.user is not None)
+        files = ServedFiles(shared, spec.mounts, places, own)
         self._handlers = {
             **ThreadNames(self._proc).handlers(files.open),
             **files.handlers(modes=spec.user is None),
@@ -305,7 +307,7 @@ class _Launcher:
         arguments, environment = self._spec.arguments, self._spec.environment
         program = find_program(arguments[0], environment.get("PATH", ""), self._spec.folder)
         if program is None:
-            raise FileNotFoundError(errno.ENOENT, "no such program", arguments[0])
+            raise FileNotFoundError(errno.ENOENT, NO_PROGRAM, arguments[0])
         if self._layers["own_root"]:
             own_root.require_inner_program(program)
         os.execve(program, (program, *arguments[1:]), environment)  # noqa: S606 - no shell wanted

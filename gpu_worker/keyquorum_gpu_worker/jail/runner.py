@@ -18,7 +18,9 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel, spare
 from keyquorum_gpu_worker.jail.head_start import HeadStart
+from keyquorum_gpu_worker.jail.launcher import NO_PROGRAM
 from keyquorum_gpu_worker.jail.limits import LOOK_SECONDS, Watch
+from keyquorum_gpu_worker.jail.own_root import inside
 from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
@@ -125,6 +127,15 @@ def run_job(
             log.close()
             launcher.ended()
         seconds = time.monotonic() - watch.started
+    # Only the jail looks for the program. The worker's own search would show the owner which files it has.
+    missing = events.refused.startswith("exec:") and NO_PROGRAM in events.refused
+    if missing and setup.image is None and not inside(entrypoint[0], setup.mounts):
+        raise RefusedError(
+            Reason.JOB_FAILED,
+            "the job's entrypoint cannot be executed",
+            expected="python, a program of the system, or an executable file in the bundle with a / in its name",
+            actual=ascii(entrypoint[0][:80]),
+        )
     return _conclude(output, events, watch, seconds, survivors)
 
 

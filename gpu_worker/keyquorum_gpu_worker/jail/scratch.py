@@ -20,6 +20,8 @@ import secrets
 import shutil
 import stat
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -354,15 +356,27 @@ def _open_folder(name: str, parent: int | None) -> int:
         os.close(handle)
 
 
+@contextmanager
+def _same_folder(path: str, seen: os.stat_result | None) -> Iterator[int]:
+    """Open the folder that was ``seen`` at ``path``. A running job can replace any part of that path with a link."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        if seen is not None and not os.path.samestat(os.fstat(descriptor), seen):
+            raise FileNotFoundError(errno.ENOENT, "the folder was replaced")
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
 def measure(*folders: Path, most: int = 10 * MAX_ENTRIES) -> Held:
     """Measure the contents of folders. Links are not followed. Counting stops just above ``most`` entries."""
     size = entries = deepest = 0
     closed = False
-    pending = [(str(folder), 1) for folder in folders]
+    pending: list[tuple[str, int, os.stat_result | None]] = [(str(folder), 1, None) for folder in folders]
     while pending and entries <= most:
-        folder, depth = pending.pop()
+        folder, depth, seen = pending.pop()
         try:
-            with os.scandir(folder) as found:
+            with _same_folder(folder, seen) as descriptor, os.scandir(descriptor) as found:
                 for entry in found:
                     entries += 1
                     deepest = max(deepest, depth)
@@ -370,11 +384,11 @@ def measure(*folders: Path, most: int = 10 * MAX_ENTRIES) -> Held:
                     if entries > most:
                         break
                     if depth <= MAX_DEPTH and entry.is_dir(follow_symlinks=False):
-                        pending.append((entry.path, depth + 1))
+                        pending.append((f"{folder}/{entry.name}", depth + 1, entry.stat(follow_symlinks=False)))
         except PermissionError:
             closed = True
-        except OSError:
-            continue  # already removed
+        except OSError as error:  # usually, the folder is already removed
+            closed |= error.errno == errno.ENAMETOOLONG  # a job could hide any amount of data there
     return Held(size, entries, deepest, closed)
 
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.jail.namespaces import closed_ancestors
 from keyquorum_gpu_worker.jail.notifications import Call, Handler
 from keyquorum_gpu_worker.jail.own_root import inside
 
@@ -40,7 +41,7 @@ def opened_inside(path: str, folders: Sequence[str], *, follow: bool = True) -> 
         os.close(handle)
 
 
-def stand_ins(top: str, texts: Mapping[str, str], mounts: Sequence[str]) -> dict[str, str]:
+def stand_ins(top: str, texts: Mapping[str, str], mounts: Sequence[str], *, other_user: bool = False) -> dict[str, str]:
     """Make ``texts``, and the parent folders of ``mounts`` that this machine lacks, in ``top``. Returns the places."""
     places = {}
     for path, text in texts.items():
@@ -51,7 +52,8 @@ def stand_ins(top: str, texts: Mapping[str, str], mounts: Sequence[str]) -> dict
     for path in mounts:
         os.makedirs(top + path, exist_ok=True)
         parent = os.path.dirname(path)
-        while not os.path.exists(parent):
+        # A mount's path must not show what exists in a folder that the job's user cannot enter.
+        while not os.path.exists(parent) or (other_user and closed_ancestors([parent])):
             places[parent] = top + parent
             parent = os.path.dirname(parent)
     return places

@@ -17,7 +17,7 @@ from pathlib import Path
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import fuse, kernel, landlock, namespaces
-from keyquorum_gpu_worker.jail.launcher import OWN_FOLDERS, JailSpec, find_program
+from keyquorum_gpu_worker.jail.launcher import OWN_FOLDERS, JailSpec
 from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
 from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, ScratchFolder
 
@@ -124,16 +124,6 @@ def interpreter_folders() -> tuple[str, ...]:
     return tuple(sorted(path for path in found if path != "/" and os.path.isdir(path)))
 
 
-def _check_entrypoint(name: str, path: str, work: Path) -> None:
-    if find_program(name, path, str(work)) is None:
-        raise RefusedError(
-            Reason.JOB_FAILED,
-            "the job's entrypoint cannot be executed",
-            expected="python, a program of the system, or an executable file in the bundle with a / in its name",
-            actual=ascii(name[:80]),
-        )
-
-
 def _check_mounts(targets: list[str], taken: tuple[str, ...]) -> None:
     for target in targets:
         others = (*_NO_MOUNTS, *taken, *(each for each in targets if each != target))
@@ -220,18 +210,18 @@ def device_groups() -> tuple[int, ...]:
 def specify(
     entrypoint: tuple[str, ...], folder: ScratchFolder, resources: Resources, user: int | None, setup: Setup
 ) -> JailSpec:
-    """Raises :class:`RefusedError` (``JOB_FAILED``) for a missing entrypoint, or a mount that would hide something."""
+    """Raises :class:`RefusedError` (``JOB_FAILED``) for a mount that would hide something."""
     memory = resources.memory_mib << 20
     environment = {**_environment(folder, resources, setup.gpus), **setup.variables}
     readable = tuple(map(str, setup.readable))
     if setup.image is None:
-        programs = _python_folder(setup.python, folder)
+        programs = setup.python.parent
+        if not inside(str(programs), readable):  # the owner's links would show which files the worker has
+            programs = _python_folder(setup.python, folder)
         environment["PATH"] = f"{programs}:{environment['PATH']}"
         readable += interpreter_folders()
         if not inside(str(programs), readable):  # in the owner's packages, it could be a link to anywhere
             readable += (str(programs),)
-        if not inside(entrypoint[0], setup.mounts):
-            _check_entrypoint(entrypoint[0], environment["PATH"], folder.work)
     _check_mounts(list(setup.mounts), () if setup.image else (*readable, str(folder.path)))
     destinations = [each.split(":") for each in setup.egress]
     addresses = {name: f"127.77.0.{number}" for number, (name, _) in enumerate(destinations, 1)}
