@@ -14,7 +14,6 @@ import os
 import select
 import signal
 import socket
-import stat
 import time
 from contextlib import suppress
 from typing import Final, NoReturn
@@ -53,12 +52,11 @@ def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
 
 
 def _hide_output_files() -> None:
-    """Put a pipe before each file or terminal. A command could empty the file, change its mode, or read typed keys."""
+    """Put a new pipe before each output. A command could read or empty the agent's own, or change its mode."""
     together = os.path.sameopenfile(1, 2)  # one pipe keeps the order of their lines
     for outputs in [(1, 2)] if together else [(1,), (2,)]:
-        if stat.S_IFMT(os.fstat(outputs[0]).st_mode) in (stat.S_IFIFO, stat.S_IFSOCK):
-            continue
         reader, writer = os.pipe()
+        os.fchmod(writer, 0o622)  # so that a command with another user can open /dev/stdout
         if not os.fork():  # the keeper itself must never wait for a write
             os.close(writer)
             _copy_output(reader, outputs[0])

@@ -20,7 +20,6 @@ from keyquorum_gpu_worker.jail import kernel, spare
 from keyquorum_gpu_worker.jail.head_start import HeadStart
 from keyquorum_gpu_worker.jail.launcher import NO_PROGRAM
 from keyquorum_gpu_worker.jail.limits import LOOK_SECONDS, Watch
-from keyquorum_gpu_worker.jail.own_root import inside
 from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
@@ -94,7 +93,7 @@ def run_job(
     measurement, and ``printed`` each piece of the log that is kept. ``begun`` may have the job's jail already.
 
     Raises :class:`RefusedError`: ``SANDBOX`` if the job could not be confined (it did not run) or could not be ended,
-    and ``JOB_FAILED`` if its entrypoint cannot be executed.
+    and ``JOB_FAILED`` if a job without an image or data sets has no such program.
     """
     setup = setup or Setup()
     spec = specify(entrypoint, folder, resources, user, setup)
@@ -129,7 +128,8 @@ def run_job(
         seconds = time.monotonic() - watch.started
     # Only the jail looks for the program. The worker's own search would show the owner which files it has.
     missing = events.refused.startswith("exec:") and NO_PROGRAM in events.refused
-    if missing and setup.image is None and not inside(entrypoint[0], setup.mounts):
+    # The search can pass through a data set. An error would show its names without a review.
+    if missing and setup.image is None and not setup.mounts:
         raise RefusedError(
             Reason.JOB_FAILED,
             "the job's entrypoint cannot be executed",

@@ -380,11 +380,15 @@ def measure(*folders: Path, most: int = 10 * MAX_ENTRIES) -> Held:
                 for entry in found:
                     entries += 1
                     deepest = max(deepest, depth)
-                    size += entry.stat(follow_symlinks=False).st_blocks * 512
+                    try:
+                        status = entry.stat(follow_symlinks=False)
+                    except FileNotFoundError:  # a job could keep removing one file, to hide the others
+                        status = None
+                    size += status.st_blocks * 512 if status else 0
                     if entries > most:
                         break
-                    if depth <= MAX_DEPTH and entry.is_dir(follow_symlinks=False):
-                        pending.append((f"{folder}/{entry.name}", depth + 1, entry.stat(follow_symlinks=False)))
+                    if status and depth <= MAX_DEPTH and stat.S_ISDIR(status.st_mode):
+                        pending.append((f"{folder}/{entry.name}", depth + 1, status))
         except PermissionError:
             closed = True
         except OSError as error:  # usually, the folder is already removed
