@@ -115,7 +115,7 @@ async def test_all_that_the_coordinator_and_a_job_say_is_escaped(console, liar, 
         assert "<i>" not in text
         assert "\u202e" not in text
     assert all("<h1>" in text for text in pages)
-    assert "waits for the operators" in pages[2]
+    assert "waits for the admins" in pages[2]
     assert "no valid certificate" in pages[1]
     assert "x\n&lt;i&gt;done\n" in log
     assert "also shows the first 37.0 KiB" in log
