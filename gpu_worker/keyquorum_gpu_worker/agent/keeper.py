@@ -73,7 +73,10 @@ def _copy_output(reader: int, output: int) -> NoReturn:
     while data := os.read(reader, 1 << 16):
         with suppress(OSError):  # a full disk must not end the service
             while data:
-                data = data[os.write(output, data) :]
+                try:
+                    data = data[os.write(output, data) :]
+                except BlockingIOError:  # the agent's parent chooses whether the output blocks
+                    select.select([], [output], [])
     os._exit(0)
 
 
