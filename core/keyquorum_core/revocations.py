@@ -11,6 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Final
 
@@ -240,6 +241,20 @@ def _some(names: Iterable[tuple[str, str]]) -> str:
 
 
 def _entry(value: object) -> Revocation:
+    if isinstance(value, dict):
+        try:
+            return _read_entry_once(**value)
+        except TypeError:  # a member is a list or an object
+            pass
+    return _read_entry(value)
+
+
+@lru_cache(maxsize=16_384, typed=True)  # each version repeats all earlier entries, and a node reads it several times
+def _read_entry_once(**members: object) -> Revocation:
+    return _read_entry(members)
+
+
+def _read_entry(value: object) -> Revocation:
     fields = Fields(value, f"{_WHAT} entry")
     entry = Revocation(
         target=fields.text("target", max_length=16),

@@ -12,6 +12,7 @@ is in force (:mod:`keyquorum_core.changes`). Owners sign changes too. Changes ha
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Final, Generic, TypeVar
@@ -58,6 +59,9 @@ MAX_BULLETIN: Final = 8 << 20
 MAX_BULLETIN_ENVELOPE: Final = 12 << 20
 _MAX_DEPTH: Final = 16
 _BODY: Final = when_read(members.Kind("object", lambda value: isinstance(value, dict)))
+_CANONICAL: Final = set[str]()
+"""The digests of the last payloads that passed every check of the parser. A node parses each change several times."""
+_MAX_CANONICAL: Final = 1024
 
 T = TypeVar("T", covariant=True)
 
@@ -138,11 +142,20 @@ class Bulletin:
     def parse(payload: bytes, signers: tuple[str, ...] = ()) -> Bulletin:
         """Strict inverse of :meth:`payload`. Does not verify signatures; :func:`open_bulletin` does. Raises
         :class:`MalformedError`."""
-        fields = Fields(loads(payload, "bulletin", max_bytes=MAX_BULLETIN, max_depth=_MAX_DEPTH), "bulletin")
-        bulletin = replace(read_members(Bulletin, fields), signers=signers)
-        if bulletin.payload() != payload:
+        digest = hashlib.sha256(payload).hexdigest()
+        is_known = digest in _CANONICAL
+        # Each caller gets a body of its own, because it can be changed.
+        if is_known:
+            value = json.loads(payload)
+        else:
+            value = loads(payload, "bulletin", max_bytes=MAX_BULLETIN, max_depth=_MAX_DEPTH)
+        bulletin = replace(read_members(Bulletin, Fields(value, "bulletin")), signers=signers)
+        if not is_known and bulletin.payload() != payload:
             raise MalformedError(Reason.MALFORMED, f"the {bulletin.kind} is not canonical", expected="RFC 8785 JSON")
-        object.__setattr__(bulletin, "_digest", hashlib.sha256(payload).hexdigest())
+        if len(_CANONICAL) >= _MAX_CANONICAL:
+            _CANONICAL.clear()  # in one step, because threads share it
+        _CANONICAL.add(digest)
+        object.__setattr__(bulletin, "_digest", digest)
         return bulletin
 
 

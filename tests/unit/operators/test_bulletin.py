@@ -144,3 +144,16 @@ def test_a_payload_of_another_order_is_refused_even_when_signed() -> None:
     assert rfc8785.dumps(json.loads(reversed_order)) == MADE.payload()
     with pytest.raises(MalformedError):
         Bulletin.parse(reversed_order)
+
+
+def test_a_payload_that_is_parsed_again_shares_nothing_with_the_first_result():
+    first = Bulletin.parse(MADE.payload(), ("ann",))
+    first.body["list"].append("changed")
+    again = Bulletin.parse(MADE.payload())
+    assert (again, again.digest, again.signers) == (MADE, MADE.digest, ())
+
+
+def test_a_refused_payload_is_refused_again():
+    for _ in range(2):
+        with pytest.raises(MalformedError, match="not canonical"):
+            Bulletin.parse(MADE.payload() + b" ")

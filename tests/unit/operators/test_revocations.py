@@ -303,3 +303,11 @@ def test_new_subjects_need_a_new_oldest_release():
     """An older custodian could not read such a list, and would ignore all its entries (docs/releasing.md)."""
     forms = "\n".join(f"{target} {each.pattern}" for target, each in sorted(TARGETS.items()))
     assert (RELEASE, hashlib.sha256(forms.encode()).hexdigest()[:16]) == ("0.3", "2d505fd5c9a76b57")
+
+
+@pytest.mark.parametrize("other", [{"at": True}, {"at": 1.0}, {"at": [1]}, {"reason": {}}, {"more": 1}])
+def test_a_known_entry_does_not_vouch_for_a_similar_one(other):
+    good = entry("owner", "a" * 64) | {"at": 1}
+    assert Revocations.read(bulletin("revocations", body(good), 1)).find("owner", "a" * 64).at == 1
+    with pytest.raises(KeyquorumError, match="revocations entry"):
+        Revocations.read(bulletin("revocations", body(good | other), 2))
