@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal, TypeAlias
 
@@ -127,6 +127,8 @@ class Confirmation:
     async def run(self) -> None:
         """Ask the custodians until the log is the newest, and again whenever one of them could know more."""
         while True:
+            # Noted first, so that a connection during the look also ends the wait.
+            absent = [link for link in self._fanout.links.values() if not link.first_stream.is_set()]
             try:
                 again = await self._look()
             except KeyquorumError as error:
@@ -137,13 +139,12 @@ class Confirmation:
                 _log.error("ledger.internal_error", **failure(error))
                 again = False
             if not again:
-                await self._wait()
+                await self._wait(absent)
 
-    async def _wait(self) -> None:
-        """Wait for a custodian's first connection, but at most half a second."""
-        links = self._fanout.links.values()
-        waiting = [asyncio.create_task(link.first_stream.wait()) for link in links if not link.first_stream.is_set()]
-        if self.state == "asking" and waiting:
+    async def _wait(self, absent: Sequence[Link]) -> None:
+        """Wait for the first connection of one of these custodians, but at most half a second."""
+        if self.state == "asking" and absent:
+            waiting = [asyncio.create_task(link.first_stream.wait()) for link in absent]
             await asyncio.wait(waiting, timeout=_PAUSE, return_when=asyncio.FIRST_COMPLETED)
             for task in waiting:
                 task.cancel()
