@@ -281,7 +281,7 @@ class Contents:
 
     async def find_lost(self, leaves: Iterable[bytes]) -> None:
         """Fetch the contents of recovered leaves. Teams, heirs and requests for approvals are unknown without them."""
-        for change in filter(None, map(Change.recognise, leaves)):
+        for change in Change.among(leaves):
             try:
                 await self.find(change.content_sha256, of_leaf=True)
             except KeyquorumError as error:
@@ -300,9 +300,7 @@ class Contents:
         """The contents of the changes among these leaves, up to the first one that is missing or does not fit."""
         found: list[bytes] = []
         size = 0
-        for leaf in leaves:
-            if (change := Change.recognise(leaf)) is None:
-                continue
+        for change in Change.among(leaves):
             digest = change.content_sha256
             content = self._recent.get(digest)
             if (

@@ -11,7 +11,8 @@ Digests are lower-case hex SHA-256, or :data:`NOTHING` where the thing to hash i
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, fields
 from typing import Annotated, ClassVar, Final, Self, TypeAlias
 
 from keyquorum_core.encoding import jcs
@@ -120,6 +121,18 @@ class LedgerLeaf:
             return cls.parse(data)
         except KeyquorumError:
             return None
+
+    @classmethod
+    def ending(cls) -> bytes:
+        """Bytes that end every leaf of this type. Testing for them is ten times as fast as a search in the leaf."""
+        is_type_last = all(each.name < "type" for each in fields(cls))  # RFC 8785 sorts the members
+        return f'"type":"{cls.TYPE}","version":{cls.VERSION}}}'.encode() if is_type_last else b"}"
+
+    @classmethod
+    def among(cls, leaves: Iterable[bytes]) -> Iterator[Self]:
+        """What :meth:`recognise` finds in these leaves."""
+        ending = cls.ending()
+        return filter(None, (cls.recognise(each) for each in leaves if each.endswith(ending)))
 
 
 def _bad(what: str, message: str, expected: str, actual: object) -> MalformedError:

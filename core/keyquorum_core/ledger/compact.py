@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from keyquorum_core.errors import MalformedError, Reason, StateError
-from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_SIZE, check_hash, leaf_hash, node_hash
+from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_SIZE, check_hash, node_hash, perfect_root
 
 __all__ = ["CompactRange", "Visitor", "decompose", "fold"]
 
@@ -120,10 +120,7 @@ class CompactRange:
         # Hashing whole subtrees level by level is twice as fast as appending each leaf.
         for level, index in decompose(first, first + len(leaves)):
             at = (index << level) - first
-            row = list(map(leaf_hash, leaves[at : at + (1 << level)]))
-            while len(row) > 1:
-                row = list(map(node_hash, row[::2], row[1::2]))
-            self._push(level, index, row[0], _ignore)
+            self._push(level, index, perfect_root(leaves[at : at + (1 << level)]), _ignore)
 
     def append(self, leaf_hash: bytes, visit: Visitor = _ignore) -> None:
         """Add the next leaf by its hash. Raises :class:`MalformedError` if it is not a hash or the tree is full."""

@@ -25,6 +25,7 @@ __all__ = [
     "inclusion_length",
     "leaf_hash",
     "node_hash",
+    "perfect_root",
     "verify_consistency",
     "verify_inclusion",
 ]
@@ -48,6 +49,15 @@ def leaf_hash(data: bytes) -> bytes:
 def node_hash(left: bytes, right: bytes) -> bytes:
     """The hash of an inner node: SHA-256(0x01 ‖ left ‖ right), 32 bytes."""
     return _sha256(b"\x01" + left + right).digest()
+
+
+def perfect_root(leaves: Sequence[bytes]) -> bytes:
+    """The root of a tree whose number of leaves is a power of two."""
+    # A call of leaf_hash or node_hash for each node would add a tenth to the time.
+    row = [_sha256(b"\x00" + each).digest() for each in leaves]
+    while len(row) > 1:
+        row = [_sha256(b"\x01" + left + right).digest() for left, right in zip(row[::2], row[1::2], strict=True)]
+    return row[0]
 
 
 def check_hash(value: bytes, what: str) -> None:

@@ -22,6 +22,7 @@ FILE: Final = "ledger-copies.db"
 MAX_LEAVES: Final = 65_536
 _MAX_BYTES: Final = 64 << 20
 _READ_BYTES: Final = 1 << 20
+_ROWS_AT_ONCE: Final = 256
 _TABLE: Final = (
     "CREATE TABLE IF NOT EXISTS leaves (log TEXT NOT NULL, number INTEGER NOT NULL, leaf BLOB NOT NULL,"
     " PRIMARY KEY (log, number))"
@@ -60,11 +61,11 @@ class LeafCopies:
                 connection.execute("DELETE FROM leaves WHERE log = ?", (log,))
                 self._bytes.pop(log, None)
                 begin = end = first
-            new = [(log, number, leaf) for number, leaf in enumerate(leaves, first) if number >= end]
-            connection.executemany("INSERT INTO leaves VALUES (?, ?, ?)", new)
+            new = leaves[end - first :]
+            _insert(connection, log, end, new)
             begin, end = _range(connection, log)
             size = self._bytes.pop(log, None)
-            size = _measure(connection, log) if size is None else size + sum(len(leaf) for _, _, leaf in new)
+            size = _measure(connection, log) if size is None else size + sum(map(len, new))
             while end - begin > self._max_leaves or (size > self._max_bytes and end - begin > 1):
                 begin += (end - begin + 7) // 8  # an eighth at once, so that this is rare
                 connection.execute("DELETE FROM leaves WHERE log = ? AND number < ?", (log, begin))
@@ -114,6 +115,7 @@ class LeafCopies:
     def _open(self) -> sqlite3.Connection:
         connection = sqlite3.connect(self._file, timeout=2, check_same_thread=False)
         try:
+            connection.execute("PRAGMA page_size = 16384")  # fewer writes; an existing file keeps its size
             connection.execute("PRAGMA journal_mode = WAL")
             connection.execute("PRAGMA synchronous = NORMAL")  # a power cut may lose the last copies, but nothing else
             connection.execute(_TABLE)
@@ -128,6 +130,14 @@ class LeafCopies:
             self._connection.close()
         self._connection = None
         self._bytes.clear()
+
+
+def _insert(connection: sqlite3.Connection, log: str, first: int, leaves: Sequence[bytes]) -> None:
+    # With executemany(), this thread would wait for the interpreter's lock after each row.
+    for at in range(0, len(leaves), _ROWS_AT_ONCE):
+        part = leaves[at : at + _ROWS_AT_ONCE]
+        values = [value for number, leaf in enumerate(part, first + at) for value in (log, number, leaf)]
+        connection.execute("INSERT INTO leaves VALUES (?, ?, ?)" + ", (?, ?, ?)" * (len(part) - 1), values)
 
 
 def _range(connection: sqlite3.Connection, log: str) -> tuple[int, int]:

@@ -29,8 +29,8 @@ from keyquorum_custodian.ledger.witness import Tail, Witness
 
 __all__ = ["Reader"]
 
-_RUN: Final = f'"type":"{Run.TYPE}"'.encode()
-_CHANGE: Final = f'"type":"{Change.TYPE}"'.encode()
+_CHANGE: Final = Change.ending()
+_RUN_OR_CHANGE: Final = Run.ending(), _CHANGE
 _CERTIFICATE: Final = f'"kind":"{KEY}"'.encode()
 _RECENT: Final = 64
 _RECENT_BYTES: Final = 1 << 17
@@ -228,7 +228,7 @@ class Reader:
         history, first = self.changes.history, self.read
         # Lost leaves are read again. But a new log could leave out a restriction that was stated as in force.
         # A certificate is in force only with its decision, so a rotation need not wait for the disk here.
-        may_restrict = bool(given) and any(_CHANGE in each and _CERTIFICATE not in each for each in leaves)
+        may_restrict = bool(given) and any(each.endswith(_CHANGE) and _CERTIFICATE not in each for each in leaves)
         try:
             with self._keystore.transaction(durable=may_restrict):
                 count = self._apply(first, leaves, given.get)
@@ -258,9 +258,11 @@ class Reader:
             # No entry bundle can hold it, so auditors could never get the releases beside it.
             if len(leaf) > MAX_ENTRY:
                 return index - first
-            if _RUN in leaf and (run := Run.recognise(leaf)) is not None:
+            if not leaf.endswith(_RUN_OR_CHANGE):
+                continue
+            if (run := Run.recognise(leaf)) is not None:
                 self.runs.count(index, run)
-            elif _CHANGE in leaf and (change := Change.recognise(leaf)) is not None:
+            elif (change := Change.recognise(leaf)) is not None:
                 content = content_of(change.content_sha256)
                 # Without the content or the cluster's id, this custodian could judge otherwise than the others.
                 if content is None or not self.changes.cluster_id:

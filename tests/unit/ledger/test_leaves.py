@@ -56,6 +56,16 @@ def test_vector(vector: dict[str, Any]) -> None:
         assert caught.value.reason == vector["expect"]
 
 
+@pytest.mark.parametrize("vector", GOOD, ids=lambda vector: ascii(vector["name"]))
+def test_the_quick_search_finds_what_the_parser_accepts(vector):
+    leaf = parse_leaf(vector["data"].encode())
+    kind = type(leaf) if isinstance(leaf, LedgerLeaf) else types.Change
+    every = [each["data"].encode() for each in DOCUMENT["vectors"]]
+    found = list(kind.among(every))
+    assert found == [each for each in map(kind.recognise, every) if each is not None]
+    assert (leaf in found) == isinstance(leaf, LedgerLeaf)
+
+
 def test_every_type_has_a_vector_and_most_are_negative() -> None:
     assert {json.loads(vector["data"])["type"] for vector in GOOD} == LEAF_TYPES
     assert len(DOCUMENT["vectors"]) > 2 * len(GOOD)

@@ -99,3 +99,12 @@ def test_a_damaged_file_is_replaced(tmp_path: Path) -> None:
         copies.range("a")
     assert copies.keep("a", 0, leaves(0, 3)) == (0, 3)
     copies.close()
+
+
+@pytest.mark.parametrize("end", [15, 20, 275, 276, 277, 1000])
+def test_many_leaves_at_once_keep_their_numbers(tmp_path, end):
+    copies = LeafCopies(tmp_path / "copies.db")
+    copies.keep("a", 10, leaves(10, 20))
+    assert copies.keep("a", 13, leaves(13, end)) == (10, max(20, end))
+    assert copies.read("a", 10) == leaves(10, max(20, end))
+    copies.close()
