@@ -135,8 +135,13 @@ class AdminMethods:
             key_id, policy=policy, renew=renew, suite=suite, before=after, now=int(self._session.clock())
         )
         if renew and (order := await ceremonies.renewal_under_way(plan)):
-            return await ceremonies.make(peek_order(order), progress or silent, order)
-        return await ceremonies.make(plan, progress or silent)
+            made = await ceremonies.make(peek_order(order), progress or silent, order)
+        else:
+            made = await ceremonies.make(plan, progress or silent)
+        # No custodian states the newest epoch, so the coordinator could lead this session back to the one before.
+        if not self._session.profile.roster.cluster_id:
+            self._session.certificates[made.certificate_sha256] = made
+        return made
 
     async def key_repair(
         self,

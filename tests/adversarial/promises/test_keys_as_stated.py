@@ -205,6 +205,17 @@ async def test_nothing_new_goes_under_a_retired_epoch(older, monkeypatch, tmp_pa
         await fails(Reason.KEY_STATE, asking)
 
 
+async def test_with_an_older_roster_a_retired_epoch_is_refused_or_named_in_a_warning(older, monkeypatch, caplog):
+    async with connect(older) as client, connect(older) as other:
+        assert (await client.key_rotate("key-1")).epoch == 2
+        call_newest(older, monkeypatch, 1)
+        await fails(Reason.EPOCH, client.encrypt("key-1", io.BytesIO(b"new"), io.BytesIO(), **ABOUT))
+        refuse = AsyncMock(side_effect=UnavailableError(Reason.UNSUPPORTED, "no sealing key"))
+        monkeypatch.setattr(older.running.server.sealing_keys, "get", refuse)
+        await other.encrypt("key-1", io.BytesIO(b"new"), io.BytesIO(), **ABOUT)
+    assert "Only the coordinator says that epoch 1 is the newest" in caplog.text
+
+
 async def test_a_client_that_knows_the_old_epoch_moves_to_the_new_one(scene):
     async with connect(scene) as client, connect(scene) as operator:
         with await client.data_key("key-1", **ABOUT) as before:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -112,6 +113,11 @@ async def sealing_key(session: Session, epoch: KeyRecord) -> SealingKey | None:
         to.require_confirmed()
     except KeyquorumError as error:
         if not session.profile.roster.cluster_id:  # nodes of release 0.1 have no sealing keys
+            logging.getLogger("keyquorum").warning(
+                "warning: key %s has no confirmed sealing key (%s), so a data key is used. Only the coordinator says"
+                " that epoch %d is the newest, until the operators raise the roster's oldest release",
+                *(epoch.key_id, error.reason, epoch.epoch),
+            )
             return None
         if error.reason is Reason.NO_QUORUM:
             error.next_step = "Try again when all custodians answer, or use a data key: --data-key, or data_key=True."
