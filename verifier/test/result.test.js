@@ -17,6 +17,7 @@ function parse(v, bytes) {
 }
 
 run(load("manifest-blake3"), { parse });
+run(load("manifest-options"), { parse });
 
 run(
   load("manifest"),

@@ -1,4 +1,4 @@
-"""Writes docs/spec/vectors/{manifest,manifest-blake3,release,key-request,telemetry}.json from fixed seeds. The
+"""Writes docs/spec/vectors/{manifest,manifest-*,release,key-request,telemetry}.json from fixed seeds. The
 arguments name the files.
 
 Each vector has an ``operation``, its inputs, and ``expect``: ``ok`` or the reason code. Short values are hex. Blobs are
@@ -17,6 +17,7 @@ import rfc8785
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from keyquorum_core.crypto.signing import Identity, sign
+from keyquorum_core.encoding import jcs
 from keyquorum_core.job import manifest as m
 from keyquorum_core.job import telemetry as t
 from keyquorum_core.job.file_hash import FileHash
@@ -75,6 +76,35 @@ def manifest_blake3() -> None:
     ]
     vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
     write("manifest-blake3", "Subjects with BLAKE3 digests; docs/spec/manifest.md", vectors)
+
+
+def manifest_options() -> None:
+    first, second = "a" * 64, "b" * 64
+    options = JobOptions(
+        data={"/data/a": first, "/data/b": second},
+        no_review=(first, second),
+        pins={"numpy": f"{first} {second}"},
+        worker_images=("guest-7", "guest-8"),
+    )
+    data = m.payload(dataclasses.replace(example_manifest(identity("alice")), options=options))
+    tree = json.loads(data)
+    cases: dict[str, dict[str, object]] = {
+        "options for custodians": {},
+        "no_review is empty": {"no_review": []},
+        "no_review is not sorted": {"no_review": [second, first]},
+        "no_review repeats a digest": {"no_review": [first, first]},
+        "no_review has other data": {"no_review": ["c" * 64]},
+        "pins is empty": {"pins": {}},
+        "a pin is not a digest": {"pins": {"numpy": "2.0"}},
+        "worker_images is empty": {"worker_images": []},
+        "worker_images is not sorted": {"worker_images": ["guest-8", "guest-7"]},
+    }
+    vectors: list[Vector] = []
+    for name, changes in cases.items():
+        changed = jcs.dumps(tree | {"predicate": tree["predicate"] | changes})
+        vectors.append({"name": name, "operation": "parse", "payload": b64(changed), "expect": "MALFORMED"})
+    vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
+    write("manifest-options", "Options that custodians check; docs/spec/manifest.md", vectors)
 
 
 def example_provenance() -> ProvenanceStatement:
@@ -534,4 +564,4 @@ def telemetry() -> None:
 
 
 if __name__ == "__main__":
-    make_named(manifest, manifest_blake3, release, key_request, telemetry)
+    make_named(manifest, manifest_blake3, manifest_options, release, key_request, telemetry)

@@ -83,7 +83,11 @@ def replay(vector: signed_vectors.Vector) -> object:
     raise AssertionError(vector["operation"])
 
 
-VECTORS = [each for name in ("manifest", "manifest-blake3") for each in signed_vectors.load(name)["vectors"]]
+VECTORS = [
+    each
+    for name in ("manifest", "manifest-blake3", "manifest-options")
+    for each in signed_vectors.load(name)["vectors"]
+]
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda v: v["name"])

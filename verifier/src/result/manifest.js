@@ -19,6 +19,7 @@ const path = (value) => printableName(value) && fits(value, 1024) && value.split
 const argument = (value) => is.matching("[^\\x00-\\x09\\x0b-\\x1f]+")(value) && fits(value, 4096);
 const variable = is.matching("(?!KEYQUORUM_(?!ARRAY_))[A-Za-z_][A-Za-z0-9_]{0,63}");
 const setting = ([name, value]) => variable(name) && is.matching("[^\\x00]{0,4096}")(value);
+const pin = is.matching("[0-9a-f]{64}( [0-9a-f]{64})*");
 const prepared = is.object({
   subject: path, statement_sha256: is.digest, pipeline_sha256: is.digest, epsilon_micro: is.count,
   columns: is.sorted(is.printable(1, 128), 0, 1024),
@@ -55,8 +56,9 @@ const OPTIONS = {
   stream: is.oneOf(true),
   executables: is.digest,
   sealed_key: is.base64(1, 256 * KiB),
-  // No proof of a result depends on what these contain.
-  pins: is.isObject, data: is.isObject,
+  pins: (value) => is.isObject(value) && is.list(pin, 1, 1024)(Object.values(value)),
+  // No proof of a result depends on the names in `pins`, or on what `data` contains.
+  data: is.isObject,
 };
 
 function jobIdOf(digest) {
@@ -78,6 +80,8 @@ export function parseManifest(payload) {
   const inFile = (name) => [...name.matchAll(/\//g)].some((slash) => names.has(name.slice(0, slash.index)));
   need(![...names].some(inFile), "MALFORMED", "a name is both a file and a folder");
   need(predicate.apart || subject.every((each) => each.digest.sha256), "MALFORMED", "BLAKE3 needs the option apart");
+  const dataSets = Object.values(predicate.data ?? {});
+  need((predicate.no_review ?? []).every((each) => dataSets.includes(each)), "MALFORMED", "no_review has other data");
   need(predicate.provenance.every((each) => names.has(each.subject)), "MALFORMED", "a prepared file is no subject");
   need(is.integer(1, MONTH)(predicate.not_after - predicate.not_before), "MALFORMED", "the window is empty or too long");
   need(predicate.issued_at < predicate.not_after, "MALFORMED", "the manifest was issued after its end");
