@@ -22,7 +22,8 @@ FILE: Final = "ledger-copies.db"
 MAX_LEAVES: Final = 65_536
 _MAX_BYTES: Final = 64 << 20
 _READ_BYTES: Final = 1 << 20
-_ROWS_AT_ONCE: Final = 256
+_ROWS_AT_ONCE: Final = (256, 16, 1)
+"""Only a few sizes, because SQLite keeps a statement for each in memory, with its last values."""
 _TABLE: Final = (
     "CREATE TABLE IF NOT EXISTS leaves (log TEXT NOT NULL, number INTEGER NOT NULL, leaf BLOB NOT NULL,"
     " PRIMARY KEY (log, number))"
@@ -134,10 +135,13 @@ class LeafCopies:
 
 def _insert(connection: sqlite3.Connection, log: str, first: int, leaves: Sequence[bytes]) -> None:
     # With executemany(), this thread would wait for the interpreter's lock after each row.
-    for at in range(0, len(leaves), _ROWS_AT_ONCE):
-        part = leaves[at : at + _ROWS_AT_ONCE]
+    at = 0
+    while at < len(leaves):
+        count = next(each for each in _ROWS_AT_ONCE if at + each <= len(leaves))
+        part = leaves[at : at + count]
         values = [value for number, leaf in enumerate(part, first + at) for value in (log, number, leaf)]
-        connection.execute("INSERT INTO leaves VALUES (?, ?, ?)" + ", (?, ?, ?)" * (len(part) - 1), values)
+        connection.execute("INSERT INTO leaves VALUES (?, ?, ?)" + ", (?, ?, ?)" * (count - 1), values)
+        at += count
 
 
 def _range(connection: sqlite3.Connection, log: str) -> tuple[int, int]:

@@ -14,6 +14,7 @@ import os
 import select
 import signal
 import socket
+import threading
 import time
 from contextlib import suppress
 from typing import Final, NoReturn
@@ -26,6 +27,7 @@ __all__ = ["start_keeper"]
 
 _LOOK_SECONDS: Final = 1.0  # select() does not count the time of a suspension
 _DYING_SECONDS: Final = 10  # a killed process needs time to give back much memory
+_LAST_LINES_SECONDS: Final = 5
 
 
 def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
@@ -41,7 +43,7 @@ def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
         if for_command:
             os.closerange(3, theirs.fileno())
             os.closerange(theirs.fileno() + 1, 1 << 20)
-            _hide_output_files()
+            _hide_output_files(theirs)
             kernel.unshare(kernel.CLONE_NEWPID)
         if not os.fork():
             _Keeper(theirs).run(folder)
@@ -51,7 +53,7 @@ def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
         os._exit(0)
 
 
-def _hide_output_files() -> None:
+def _hide_output_files(agent: socket.socket) -> None:
     """Put a new pipe before each output. A command could read or empty the agent's own, or change its mode."""
     together = os.path.sameopenfile(1, 2)  # one pipe keeps the order of their lines
     for outputs in [(1, 2)] if together else [(1,), (2,)]:
@@ -59,6 +61,7 @@ def _hide_output_files() -> None:
         os.fchmod(writer, 0o622)  # so that a command with another user can open /dev/stdout
         if not os.fork():  # the keeper itself must never wait for a write
             os.close(writer)
+            threading.Thread(target=_release_agent, args=(reader, agent), daemon=True).start()
             _copy_output(reader, outputs[0])
         for output in outputs:
             os.dup2(writer, output)
@@ -78,6 +81,15 @@ def _copy_output(reader: int, output: int) -> NoReturn:
                 except BlockingIOError:  # the agent's parent chooses whether the output blocks
                     select.select([], [output], [])
     os._exit(0)
+
+
+def _release_agent(reader: int, agent: socket.socket) -> None:
+    """Close the connection soon after the keeper's end. A stalled log could otherwise keep the agent and its keys."""
+    writers = select.poll()
+    writers.register(reader, select.POLLHUP)
+    writers.poll()
+    time.sleep(_LAST_LINES_SECONDS)
+    agent.close()
 
 
 def _say(agent: socket.socket, **message: object) -> None:

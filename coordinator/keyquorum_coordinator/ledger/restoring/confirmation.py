@@ -95,6 +95,7 @@ class Confirmation:
         self._pass_on = pass_on
         self._name = log_name(log.keys)
         self._known: dict[str, _Known] = {}
+        self._asked: set[str] = set()
         self._server = ""
         self._enough_since = 0.0
         self._closed_at, self._said = time.monotonic(), False
@@ -172,6 +173,7 @@ class Confirmation:
 
         It can lack leaves that other coordinators wrote after the earlier answers. Their checkpoints remain proofs."""
         self._known = {name: replace(known, connection=0, counts=False) for name, known in self._known.items()}
+        self._asked.clear()
         self._enough_since = 0.0
         if self.state == "current":
             self._stop("asking", self._asking(self._fanout.links))
@@ -189,6 +191,7 @@ class Confirmation:
 
     async def _ask(self, link: Link) -> None:
         connection, now = link.connections, time.monotonic()
+        self._asked.add(link.id)
         try:
             found = await link.ledger_copies.Newest(pb.NewestRequest(log=self._name), timeout=_ANSWER_SECONDS)
             clamp(found)
@@ -278,7 +281,12 @@ class Confirmation:
             return self._asking(rest)
         now = time.monotonic()
         self._enough_since = self._enough_since or now
-        if rest and self.state != "current" and now - self._enough_since < _BRIEFLY:
+        if self.state == "current":
+            return None
+        if rest and now - self._enough_since < _BRIEFLY:
+            return self._asking(rest)
+        # With a slow answer, a liar could use up the time of a custodian that has connected meanwhile.
+        if any(self._fanout.links[name].connected for name in rest - self._asked):
             return self._asking(rest)
         return None
 
