@@ -90,6 +90,10 @@ class Changes:
         So no stale or forked quorum can hide what the ledger has before it."""
         return Changes(self._connection, self._profile, digest)
 
+    def mark_reported(self, digests: Iterable[str]) -> None:
+        """Do not warn that these changes are undecided. The caller must show their outcomes."""
+        self._reported.update(digests)
+
     @property
     def _file(self) -> Path:
         # Each log has its own history, because the operators can sign a roster that abandons a log.

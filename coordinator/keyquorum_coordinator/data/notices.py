@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
@@ -115,8 +115,10 @@ class Notices:
             lambda link: DataNoticeKeeperStub(link.channel).List(request, timeout=_TIMEOUT)
         )
         found: dict[tuple[str, int, str], pb.Dependent] = {}
-        for answer in answers.values():
-            for each in answer.dependents[:_MAX_DEPENDENTS]:
+        reports = [answer.dependents[:_MAX_DEPENDENTS] for answer in answers.values()]
+        listed = {_facts(each, each.owner) for report in reports for each in report}
+        for report in reports:
+            for each in _without_repeats(report, listed):
                 key, owner = each.key_id[:64], each.owner[:256]
                 most = found.setdefault(
                     (key, each.epoch, owner), pb.Dependent(key_id=key, epoch=each.epoch, owner=owner)
@@ -163,6 +165,24 @@ class Notices:
         if not answers:
             raise min(errors.values(), key=lambda error: isinstance(error, UnavailableError))
         return answers, errors
+
+
+def _facts(row: pb.Dependent, owner: str) -> tuple[object, ...]:
+    return row.key_id, row.epoch, owner, row.files, row.keep_until
+
+
+def _without_repeats(report: Sequence[pb.Dependent], listed: Collection[tuple[object, ...]]) -> Iterator[pb.Dependent]:
+    """One custodian's rows, except those of ``OWNER (FINGERPRINT)`` that another has ``listed`` under ``OWNER``.
+
+    A new custodian uses the longer name, because it reads the ledger's notices before it knows their owners."""
+    signers = Counter((each.key_id, each.epoch, each.owner.partition(" (")[0]) for each in report)
+    for each in report:
+        name = each.owner.partition(" (")[0]
+        # Two rows of one custodian can be different files.
+        is_alone = signers[each.key_id, each.epoch, name] == 1
+        if name != each.owner and is_alone and _facts(each, name) in listed:
+            continue
+        yield each
 
 
 async def _keep(link: Link, envelope: bytes) -> bytes:

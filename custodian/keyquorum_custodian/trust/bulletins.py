@@ -251,11 +251,17 @@ class Bulletins:
         """Like :meth:`find`, but raises :class:`StateError` (``NOT_FOUND``) if there never was one."""
         found = self.find(kind)
         if found is None:
+            step = f"Put it at {self._slots[kind.name].path}, or run `keyquorum-custodian install`."
+            if kind.name in ("reference-values", "inventory"):
+                step = (
+                    "Only workers need it. Operators add `workers` and `evidence` to cluster.yaml, and apply it."
+                    " If they have signed it already, the admin runs `keyquorum-custodian review` or `install`."
+                )
             raise StateError(
                 Reason.NOT_FOUND,
                 f"this custodian has accepted no {kind.name}",
                 expected=f"a document signed by {self._threshold} of the operators",
-                next_step=f"Put it at {self._slots[kind.name].path}, or run `keyquorum-custodian install`.",
+                next_step=step,
             )
         return found
 

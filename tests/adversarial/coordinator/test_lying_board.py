@@ -373,7 +373,7 @@ def test_a_plan_reports_on_the_version_that_it_compared_although_the_board_chang
     founded.agree(owners={})
     founded.board.lie, answers = (lambda _: items), [before]
 
-    def newest(_profile):
+    def newest(*_):
         founded.board.lie = list
         return answers.pop() if answers else dict(founded.board.register.accepted)
 
@@ -408,7 +408,7 @@ def test_a_plan_reports_on_a_document_whose_signatures_the_coordinator_removes(f
         replaced = {stripped.digest: Confirmation(Outcome.UNKNOWN, {"ch-1": "replaced"})}
         return {each: replaced.get(each, Confirmation(Outcome.IN_FORCE, {})) for each in digests}
 
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: {**accepted, "issuers": stripped})
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: {**accepted, "issuers": stripped})
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
     said = json.loads(founded.client("per", "cluster", "plan", founded.root / "cluster.yaml", "--json"))
     assert (said["documents"], said["unchanged"]["outcome"]) == ([], "not known yet")

@@ -96,7 +96,9 @@ def stated_by(scene, monkeypatch):
     with scene.custodian("ch-1") as node:
         topics = Topic(MEMBERS), Topic("policy"), Topic("policy", "coordinator")
         found = [Document.peek(node.changes.newest(each).content) for each in topics]
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: {each.slot: each for each in found})
+    monkeypatch.setattr(
+        "keyquorum.admin.inbox.decisions.newest_changes", lambda *_: {each.slot: each for each in found}
+    )
 
 
 # -- rollbacks ---------------------------------------------------------------------------------------------------------

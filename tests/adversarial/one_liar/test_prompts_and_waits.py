@@ -43,7 +43,7 @@ def apply_after_an_outage(scene, monkeypatch, in_ledger):
             raise SystemExit(f"Waiting: {text}")
 
     answers = iter([None])
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: next(answers, in_ledger))
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: next(answers, in_ledger))
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
     monkeypatch.setattr("keyquorum.admin.inbox.decisions._ASK_AGAIN_SECONDS", 0)
     monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[]))

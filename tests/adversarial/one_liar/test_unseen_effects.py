@@ -104,7 +104,7 @@ def test_apply_waits_for_what_it_has_compared_during_an_outage(scene, monkeypatc
         return {each: Confirmation(Outcome.IN_FORCE if each in newest else Outcome.UNKNOWN, {}) for each in digests}
 
     answers = iter([None])
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: next(answers, in_ledger))
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: next(answers, in_ledger))
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
     monkeypatch.setattr("keyquorum.admin.inbox.decisions._ASK_AGAIN_SECONDS", 0)
     monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[]))

@@ -31,7 +31,7 @@ def stated(scene, monkeypatch):
     with scene.custodian("ch-1") as node:
         newest = {slot: node.changes.newest(topic) for slot, topic in SLOTS.items()}
         found = {slot: Document.peek(each.content) for slot, each in newest.items() if each}
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda _: found)
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: found)
     return found
 
 

@@ -40,10 +40,13 @@ _PAUSE_SECONDS: Final = 0.25
 _idle_loops: Final[dict[int, list[asyncio.AbstractEventLoop]]] = defaultdict(list)  # by process
 
 
-def newest_changes(profile: Path) -> dict[str, Document] | None:
-    """The ledger's newest change of each slot, as a quorum states it. None if no quorum does."""
+def newest_changes(profile: Path, reported: Iterable[str] = ()) -> dict[str, Document] | None:
+    """The ledger's newest change of each slot, as a quorum states it. None if no quorum does.
+
+    It warns of undecided changes, except those with a ``reported`` digest."""
 
     async def read(changes: Changes) -> dict[str, Document]:
+        changes.mark_reported(reported)
         reading = await changes.ask(_TOPICS, contents=True)
         stated = [reading.statements.newest(topic) for topic in _TOPICS]
         # Anyone who enters a change can pad its envelope beyond the size of a board's document.

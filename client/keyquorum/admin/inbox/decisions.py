@@ -77,6 +77,7 @@ class Inbox:
         self._asked: tuple[frozenset[str], float] | None = None
         self._in_ledger: dict[str, Document] | None = None
         self._answered = False
+        self._awaited: frozenset[str] = frozenset()
         self._complete: dict[str, str] = {}  # the kind of each complete change that any view had, by digest
 
     def __enter__(self) -> Self:
@@ -302,6 +303,10 @@ class Inbox:
             if not isinstance(error, StateError) and error.reason not in (Reason.QUOTA, Reason.TOO_LARGE):
                 raise
 
+    def _will_await(self, documents: Iterable[Document]) -> None:
+        """The caller waits for these documents and shows their outcomes, so views do not warn of them."""
+        self._awaited = frozenset(each.digest for each in documents)
+
     def _ask_custodians(self, known: Register) -> dict[str, Document] | None:
         """The ledger's newest changes. One command looks at the board many times, so an answer is kept briefly."""
         roster = known.roster
@@ -309,7 +314,7 @@ class Inbox:
             return None
         shown = frozenset(each.digest for each in known.accepted.values())
         if self._asked is None or self._asked[0] != shown or time.monotonic() > self._asked[1] + _ASK_AGAIN_SECONDS:
-            found = newest_changes(self.profile)
+            found = newest_changes(self.profile, self._awaited)
             self._in_ledger = None if found is None else {slot: each.verified([roster]) for slot, each in found.items()}
             self._asked = shown, time.monotonic()
             self._answered |= found is not None

@@ -108,6 +108,8 @@ def apply(
             raise RefusedError(Reason.APPROVAL, "nothing was signed", next_step="Use a terminal, or --yes.")
         if (documents or planned.steps) and asks and not yes:
             typer.confirm("\nSign these documents?" if documents else "\nOrder these ceremonies?", abort=True, err=True)
+        if wait:
+            inbox._will_await(documents)
         items = [inbox.propose(each) for each in documents]
         outcomes = {} if wait else outcomes_of(inbox, items)
         for item in () if as_json else items:
