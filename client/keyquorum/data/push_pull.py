@@ -40,6 +40,7 @@ async def push(store: Store, path: Path, *, connections: int, verify: bool, prog
     with _using(path):
         header = await asyncio.to_thread(read_sealed, path)
         await check_classification(store.connection, header.description.classification)
+        await store.check_epoch(header)
         meter = _Meter(progress, Stage.UPLOAD, header)
         async with _transfer(store, header, connections, meter) as transfer:
             layout = transfer.layout

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Final
 
 from keyquorum.cluster.heirs import is_own, order_deletion, require_own, require_owners_header
 from keyquorum.cluster.session import Session
+from keyquorum.data.formats.epochs import kept_epoch
 from keyquorum.data.listing import Listing
 from keyquorum.data.meaning import is_trusted, require_meant
 from keyquorum.data.notices import notify, track
@@ -119,6 +121,27 @@ class Store:
                 yield entry
             if not (hint(page).more and hint(page).data_sets):
                 return
+
+    async def check_epoch(self, header: DataSetHeader) -> None:
+        """Ask a quorum about the epoch of a file to push. Raises as :func:`kept_epoch`, and warns of a retired one."""
+        if not self._session.profile.roster.cluster_id:
+            return
+        # A sealing key's file outlives its epoch. The coordinator could take data that only stolen seeds open.
+        try:
+            found = await kept_epoch(self._session, header.key_id, header.epoch)
+        except StateError:
+            with suppress(StateError):  # an old file can still repair the blocks of a data set that was rewrapped
+                stored = (await self.get(header.digest)).header
+                if stored.key_id == header.key_id and stored.epoch > header.epoch:
+                    await kept_epoch(self._session, stored.key_id, stored.epoch)
+                    return
+            raise
+        if found.state == "retired" or self._session.profile.has_ended(header.key_id, header.epoch):
+            _LOG.warning(
+                "warning: %s is sealed to epoch %d of key %s, which is retired. A thief of that epoch's seeds can read"
+                " the upload. For new data, run `keyquorum key export` again.",
+                *(header.description.name, header.epoch, header.key_id),
+            )
 
     async def announce(
         self, header: DataSetHeader, *, rewrapped: bool = False, sealed_under: Roster | None = None

@@ -7,7 +7,7 @@ import secrets
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
@@ -18,13 +18,14 @@ from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.keys.epochs import store_epoch
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.rosters import older_rosters
+from keyquorum_coordinator.storage.rosters import keep_roster, older_rosters
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.system.logs import logger
 
@@ -55,9 +56,11 @@ class Learning:
         self._attempt = attempt
         self._lost = None if ceremonies.changes is None else LostEpochs(fanout, ceremonies.changes)
         self._next_search = 0.0
+        self._has_rosters = False
 
     async def learn(self) -> None:
         """Store the unknown epochs that custodians confirm."""
+        await self._attempt("rosters", self._learn_rosters)
         epochs = await self._ceremonies.keys()
         known = {(each.key_id, each.epoch) for each in epochs}
         listing: dict[_Where, list[str]] = defaultdict(list)
@@ -75,6 +78,21 @@ class Learning:
             *(self._attempt(("learn from", name), partial(self._learn_from, name, doubted[name])) for name in doubted)
         )
         await self._search(known)
+
+    async def _learn_rosters(self) -> None:
+        """Store the ledger's rosters that this database has missed. No epoch from before a gap could be verified."""
+        changes = self._ceremonies.changes
+        if changes is None or self._has_rosters:
+            return
+        while (oldest := (await self._rosters())[-1]).first_roster:
+            async with aclosing(changes.contents.candidates(oldest.previous, urgent=True)) as copies:
+                async for copy in copies:
+                    if (found := await asyncio.to_thread(_signed_predecessor, copy, oldest)) is not None:
+                        await self._database.write(partial(keep_roster, roster=found.roster, envelope=found.envelope))
+                        break
+                else:
+                    return
+        self._has_rosters = True
 
     async def _learn_one(self, key_id: str, number: int) -> None:
         await self._store(await self._fetch(self._fanout.links, await self._rosters(), key_id, number))
@@ -160,6 +178,16 @@ class Learning:
     async def _rosters(self) -> list[Roster]:
         present = self._fanout.roster
         return [present, *await self._database.read(lambda x: list(map(peek_roster, older_rosters(x, present))))]
+
+
+def _signed_predecessor(envelope: bytes, later: Roster) -> Document | None:
+    """The roster before ``later``, with only its operators' valid signatures. A liar could pad or spoil its copy."""
+    with suppress(KeyquorumError):
+        roster = peek_roster(envelope)
+        if roster.digest == later.previous and roster.version < later.version:
+            found = Document.peek(envelope).verified([roster], search=[roster])
+            return None if found.missing(roster) else found
+    return None
 
 
 def _says_erased(statement: Statement, claimed: ClaimedEpoch, tag: str) -> bool:

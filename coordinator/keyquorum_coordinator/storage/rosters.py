@@ -13,7 +13,7 @@ __all__ = ["keep_roster", "later_digests", "older_rosters", "previous_roster"]
 
 
 def keep_roster(session: Session, roster: Roster, envelope: bytes) -> None:
-    """Store the current roster."""
+    """Store the current roster, or an earlier one."""
     if session.get(RosterRow, roster.digest) is None:
         session.add(RosterRow(digest=roster.digest, version=roster.version, envelope=envelope))
 

@@ -99,7 +99,8 @@ async def test_a_push_registers_its_epoch(scene, tmp_path, monkeypatch, caplog, 
                 show(patch, false)
             await alice.data_push(tmp_path / "d.kqs")
         assert (await alice.data_set("d")).epoch == 1
-        assert (bool(warnings(caplog)), all(kept(scene, 1))) == (lies, True)
+        others = [each for each in warnings(caplog) if "which is retired" not in str(each)]
+        assert (bool(others), all(kept(scene, 1))) == (lies, True)
 
 
 async def test_pull_and_push_keep_the_real_epoch(scene, tmp_path, monkeypatch, caplog):

@@ -1,0 +1,86 @@
+"""A push asks the custodians about its epoch, and a restored coordinator fetches the rosters that it has missed."""
+
+import shutil
+
+import pytest
+from sqlalchemy import update
+
+import keyquorum
+from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.storage.database import KeyRow
+from keyquorum_coordinator.storage.rosters import older_rosters
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import Reason
+from keyquorum_core.operators.roster import peek_roster, sign_roster
+from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, next_roster, older, scene
+from tests.adversarial.rosters.test_held_sealing_keys import rotate
+from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.support.custodian import PASSPHRASE
+
+__all__ = ["older", "scene"]
+
+
+def seal(scene, to, folder):
+    (folder / "plain").write_text("x")
+    owner = {"identity": scene.committee.folder / "alice.key.json", "passphrase": PASSPHRASE}
+    keyquorum.seal(folder / "plain", folder / "d.kqs", to=to, name="d", classification="personal", **owner)
+    return folder / "d.kqs"
+
+
+@pytest.mark.parametrize("is_retired", [False, True])
+async def test_a_push_warns_of_a_retired_epoch(scene, tmp_path, caplog, is_retired):
+    await rotate(scene)
+    async with connect(scene) as client:
+        to = await client.key_export("key-1")
+        if is_retired:
+            await rotate(scene)
+        assert (await client.data_push(seal(scene, to, tmp_path))).complete
+        assert ("which is retired" in caplog.text) is is_retired
+
+
+async def test_a_coordinator_that_denies_an_erasure_gets_no_data(scene, tmp_path, monkeypatch):
+    await rotate(scene)
+    async with connect(scene) as client:
+        to = await client.key_export("key-1")
+        await rotate(scene)
+        await _destroy(scene, 2)
+        lie = update(KeyRow).where(KeyRow.epoch == 2).values(state="retired")
+        await scene.running.server.database.write(lambda session: session.execute(lie))
+        await fails(Reason.KEY_STATE, client.data_push(seal(scene, to, tmp_path)))
+        assert not await client.data_sets()
+
+
+async def test_a_file_of_a_destroyed_epoch_still_repairs_a_rewrapped_data_set(scene, tmp_path):
+    await rotate(scene)
+    async with connect(scene) as client:
+        old = seal(scene, await client.key_export("key-1"), tmp_path)
+        await rotate(scene)
+        await client.rewrap(new := shutil.copy(old, tmp_path / "new.kqs"))
+        await client.data_push(new)
+        await _destroy(scene, 2)
+        assert (await client.data_push(old, verify=True)).epoch == 3
+
+
+async def test_a_coordinator_whose_backup_lacks_a_roster_learns_the_later_epochs(scene, monkeypatch):
+    restore, honest = backed_up(scene), Contents.candidates
+    await next_roster(scene)
+    false = sign_roster(scene.committee.roster, [Identity.generate()])
+    await rotate(scene)
+    await next_roster(scene)
+
+    async def liar_first(*given, **named):
+        yield false
+        async for each in honest(*given, **named):
+            yield each
+
+    monkeypatch.setattr(Contents, "candidates", liar_first)
+    await restore()
+    server = scene.running.server
+    await server.tending.look()
+    async with connect(scene) as client:
+        with await client.data_key("key-1", **ABOUT) as key:
+            assert key.epoch == 2
+    stored = await server.database.read(lambda session: older_rosters(session, scene.committee.roster))
+    assert [peek_roster(each).version for each in stored] == [3, 2, 1]
+    assert false not in stored
