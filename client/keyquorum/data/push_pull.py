@@ -40,11 +40,11 @@ async def push(store: Store, path: Path, *, connections: int, verify: bool, prog
     with _using(path):
         header = await asyncio.to_thread(read_sealed, path)
         await check_classification(store.connection, header.description.classification)
-        await store.check_epoch(header)
+        to_send = await store.header_to_send(header)
         meter = _Meter(progress, Stage.UPLOAD, header)
         async with _transfer(store, header, connections, meter) as transfer:
             layout = transfer.layout
-            announced = await store.announce(header)
+            announced = await store.announce(header, send=to_send)
             complete = announced.facts.complete
             present = await store.blocks(header)
             digests = [b""] * layout.count

@@ -11,7 +11,7 @@ from typing import Final
 
 from keyquorum.cluster.heirs import is_own, order_deletion, require_own, require_owners_header
 from keyquorum.cluster.session import Session
-from keyquorum.data.formats.epochs import kept_epoch
+from keyquorum.data.formats.epochs import kept_epoch, require_not_erased
 from keyquorum.data.listing import Listing
 from keyquorum.data.meaning import is_trusted, require_meant
 from keyquorum.data.notices import notify, track
@@ -122,49 +122,55 @@ class Store:
             if not (hint(page).more and hint(page).data_sets):
                 return
 
-    async def check_epoch(self, header: DataSetHeader) -> None:
-        """Ask a quorum about the epoch of a file to push. Raises as :func:`kept_epoch`, and warns of a retired one."""
+    async def header_to_send(self, header: DataSetHeader) -> DataSetHeader:
+        """The header of a file to push, or the store's later one if the file's epoch is gone.
+
+        Raises as :func:`kept_epoch` and :func:`require_not_erased`, and warns of an epoch that is not active."""
         if not self._session.profile.roster.cluster_id:
-            return
-        # A sealing key's file outlives its epoch. The coordinator could take data that only stolen seeds open.
+            return header
         try:
-            found = await kept_epoch(self._session, header.key_id, header.epoch)
+            await self._check_epoch(header)
         except StateError:
             with suppress(StateError):  # an old file can still repair the blocks of a data set that was rewrapped
                 stored = (await self.get(header.digest)).header
                 if stored.key_id == header.key_id and stored.epoch > header.epoch:
-                    await kept_epoch(self._session, stored.key_id, stored.epoch)
-                    return
+                    await self._check_epoch(stored)
+                    return stored
             raise
-        if found.state == "retired" or self._session.profile.has_ended(header.key_id, header.epoch):
+        return header
+
+    async def _check_epoch(self, header: DataSetHeader) -> None:
+        # A sealing key's file outlives its epoch. The coordinator could take data that only stolen seeds open.
+        found = await kept_epoch(self._session, header.key_id, header.epoch)
+        state = "retired" if self._session.profile.has_ended(header.key_id, header.epoch) else found.state
+        if state != "active":
+            await require_not_erased(self._session, header.key_id, header.epoch)
             _LOG.warning(
-                "warning: %s is sealed to epoch %d of key %s, which is retired. A thief of that epoch's seeds can read"
+                "warning: %s is sealed to epoch %d of key %s, which is %s. A thief of that epoch's seeds can read"
                 " the upload. For new data, run `keyquorum key export` again.",
-                *(header.description.name, header.epoch, header.key_id),
+                *(header.description.name, header.epoch, header.key_id, state),
             )
 
     async def announce(
-        self, header: DataSetHeader, *, rewrapped: bool = False, sealed_under: Roster | None = None
+        self,
+        header: DataSetHeader,
+        *,
+        rewrapped: bool = False,
+        sealed_under: Roster | None = None,
+        send: DataSetHeader | None = None,
     ) -> Entry:
         """Register a data set or its newer header, and tell the custodians which epoch it needs.
 
         A header that was ``rewrapped`` may be the only one. If the ledger decides, it is stored only after a quorum has
         confirmed that its epoch is needed. Raises as :func:`notify` then. ``sealed_under`` is the roster whose
-        custodians have endorsed the sealing key of a new header."""
+        custodians have endorsed the sealing key of a new header. ``send`` is from :meth:`header_to_send`."""
         await self._check_own(header)
         # The coordinator could delay this command until the data set is removed, and pushed with its earlier epoch.
         began = self._session.clock()
         me = await self._session.unlocked("owner")
-        confirmed, own = set[int](), me.identity
+        confirmed = set[int]()
         is_checked = rewrapped or is_trusted(header, me)
-        # On the caller's own data, its signature would make a false header a trusted one.
-        is_inherited = header.description.owner_identity != me.owner_identity
-        if (
-            is_inherited
-            and header.signer not in (own.public, me.owner_identity)
-            and await is_own(self._session, header.signer)
-        ):
-            header = await asyncio.to_thread(header.signed_by, own)  # a retired identity can store nothing
+        header = await self._storable(header)
         if rewrapped and self._session.changes("owner") is not None:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])
             confirmed.add(header.epoch)
@@ -175,6 +181,8 @@ class Store:
         if sealed_under is not None:  # stolen keys of an earlier roster could have endorsed it
             await self._session.require_unchanged(sealed_under, header.key_id, header.epoch)
         request = pb.AnnounceDataRequest(header=header.encoded, replaces=is_checked)
+        if send is not None and send.epoch > header.epoch:  # stolen seeds could open the file's own header
+            request = pb.AnnounceDataRequest(header=(await self._storable(send)).encoded)
         entry = await self._stored(await self.connection.unary(self._stub.Announce, request), header)
         epoch = entry.header.epoch
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
@@ -202,6 +210,19 @@ class Store:
                 *(entry.facts.name, each, header.key_id, each, _file_id(header)),
             )
         return entry
+
+    async def _storable(self, header: DataSetHeader) -> DataSetHeader:
+        """An heir signs the header again, because a retired identity can store nothing."""
+        me = await self._session.unlocked("owner")
+        # On the caller's own data, its signature would make a false header a trusted one.
+        is_inherited = header.description.owner_identity != me.owner_identity
+        if (
+            is_inherited
+            and header.signer not in (me.identity.public, me.owner_identity)
+            and await is_own(self._session, header.signer)
+        ):
+            return await asyncio.to_thread(header.signed_by, me.identity)
+        return header
 
     async def blocks(self, header: DataSetHeader) -> dict[int, bytes]:
         """The digests of the blocks that the store has, by index."""

@@ -6,13 +6,14 @@ import logging
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.session import Session
-from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.changes.epochs import ERASED, epoch_topic
+from keyquorum_core.errors import Reason, StateError, UnavailableError
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum_core.quorum import Quorum
 
-__all__ = ["kept_epoch", "rewrap_before", "warn_of_earlier_rule"]
+__all__ = ["kept_epoch", "require_not_erased", "rewrap_before", "warn_of_earlier_rule"]
 
 
 def rewrap_before(epoch: KeyRecord) -> int:
@@ -36,6 +37,23 @@ async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecor
             "retain_seconds have passed: keyquorum data rewrap FILE",
         )
     return found
+
+
+async def require_not_erased(session: Session, key: str, number: int) -> None:
+    """Raise :class:`UnavailableError` (``NO_QUORUM``) unless a quorum knows of no erasure of this epoch."""
+    if (changes := session.changes()) is None:
+        return
+    # One corrupt custodian could deny an erasure, so that no quorum states it.
+    topic = epoch_topic(key, number)
+    statements = await changes.about_keys((topic,), (), (key,))
+    states = {name: each.topic(topic.tag) for name, each in statements.current.items()}
+    keeping = [name for name, each in states.items() if ERASED not in (each.newest_means, each.kept_means)]
+    if not session.profile.quorum.is_qualified(keeping):
+        raise UnavailableError(
+            Reason.NO_QUORUM,
+            f"no quorum confirms that epoch {number} of key {key} still exists",
+            next_step="Try again when all custodians answer; see `keyquorum cluster status`.",
+        )
 
 
 def warn_of_earlier_rule(target: KeyRecord, present: Quorum) -> None:
