@@ -182,7 +182,8 @@ class Store:
             await self._session.require_unchanged(sealed_under, header.key_id, header.epoch)
         request = pb.AnnounceDataRequest(header=header.encoded, replaces=is_checked)
         if send is not None and send.epoch > header.epoch:  # stolen seeds could open the file's own header
-            request = pb.AnnounceDataRequest(header=(await self._storable(send)).encoded)
+            # It comes from the coordinator, so an heir must not sign it: that would make a false header a trusted one.
+            request = pb.AnnounceDataRequest(header=send.encoded)
         entry = await self._stored(await self.connection.unary(self._stub.Announce, request), header)
         epoch = entry.header.epoch
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
