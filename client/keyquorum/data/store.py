@@ -170,7 +170,8 @@ class Store:
         me = await self._session.unlocked("owner")
         confirmed = set[int]()
         is_checked = rewrapped or is_trusted(header, me)
-        header = await self._storable(header)
+        if await self._has_retired_signer(header):
+            header = await asyncio.to_thread(header.signed_by, me.identity)
         if rewrapped and self._session.changes("owner") is not None:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])
             confirmed.add(header.epoch)
@@ -180,11 +181,11 @@ class Store:
             before = set()
         if sealed_under is not None:  # stolen keys of an earlier roster could have endorsed it
             await self._session.require_unchanged(sealed_under, header.key_id, header.epoch)
-        request = pb.AnnounceDataRequest(header=header.encoded, replaces=is_checked)
         if send is not None and send.epoch > header.epoch:  # stolen seeds could open the file's own header
-            # It comes from the coordinator, so an heir must not sign it: that would make a false header a trusted one.
-            request = pb.AnnounceDataRequest(header=send.encoded)
-        entry = await self._stored(await self.connection.unary(self._stub.Announce, request), header)
+            entry = await self._announce_again(send)
+        else:
+            request = pb.AnnounceDataRequest(header=header.encoded, replaces=is_checked)
+            entry = await self._stored(await self.connection.unary(self._stub.Announce, request), header)
         epoch = entry.header.epoch
         # The coordinator could show a push the newer header of a rewrap, so that each releases the other's epoch.
         earlier = {each for each in before if each < epoch}
@@ -206,24 +207,30 @@ class Store:
         await track(self._session, header.key_id, _file_id(header), needed, earlier - kept, as_of=began)
         for each in sorted(kept):
             _LOG.warning(
-                "warning: someone else may have made the newest header of %s, so it also keeps epoch %d. Rewrap it by"
-                " its name, and then run `keyquorum data deregister --key %s --epoch %d --digest %s`.",
+                "warning: someone else may have made the newest header of %s, so it also keeps epoch %d if that still"
+                " exists. Rewrap it by its name, and then run"
+                " `keyquorum data deregister --key %s --epoch %d --digest %s`.",
                 *(entry.facts.name, each, header.key_id, each, _file_id(header)),
             )
         return entry
 
-    async def _storable(self, header: DataSetHeader) -> DataSetHeader:
-        """An heir signs the header again, because a retired identity can store nothing."""
+    async def _announce_again(self, stored: DataSetHeader) -> Entry:
+        # The coordinator has chosen this header. An heir's signature would let a false one replace the real one.
+        if await self._has_retired_signer(stored):
+            answer = await self.connection.unary(self._stub.Get, pb.DataSetName(name=stored.description.name))
+        else:
+            answer = await self.connection.unary(self._stub.Announce, pb.AnnounceDataRequest(header=stored.encoded))
+        return await self._stored(answer, stored)
+
+    async def _has_retired_signer(self, header: DataSetHeader) -> bool:
+        """Whether the store takes this inherited header only with the heir's signature."""
         me = await self._session.unlocked("owner")
         # On the caller's own data, its signature would make a false header a trusted one.
-        is_inherited = header.description.owner_identity != me.owner_identity
-        if (
-            is_inherited
+        return (
+            header.description.owner_identity != me.owner_identity
             and header.signer not in (me.identity.public, me.owner_identity)
             and await is_own(self._session, header.signer)
-        ):
-            return await asyncio.to_thread(header.signed_by, me.identity)
-        return header
+        )
 
     async def blocks(self, header: DataSetHeader) -> dict[int, bytes]:
         """The digests of the blocks that the store has, by index."""

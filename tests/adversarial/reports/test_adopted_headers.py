@@ -123,7 +123,7 @@ async def test_an_heirs_push_of_the_real_file_keeps_its_epoch(owners, tmp_path, 
         on_wire(monkeypatch, once)
         caplog.clear()
         await alice.data_push(tmp_path / "d.kqs")
-        assert "also keeps epoch 1" in warnings(caplog)[0]
+        assert "also keeps epoch 1" in warnings(caplog)[-1]
         assert all(kept(scene, 1))
 
 
