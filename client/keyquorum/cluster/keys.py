@@ -377,7 +377,7 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     if not quorum_says(lambda each: not each.topic(key_tag).kept and each.topic(tag).kept_means != ERASED):
         newest = UNCONFIRMED
     # One corrupt custodian could deny an erasure, so that no quorum states it.
-    if not quorum_says(lambda each: each.topic(tag).newest_means != ERASED):
+    if not quorum_says(lambda each: each.topic(tag).newest_means != ERASED and not claimed.was_erased(each)):
         newest = UNCONFIRMED
     return replace(found, state=newest if is_newest else "retired"), is_newest
 

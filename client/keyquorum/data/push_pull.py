@@ -25,6 +25,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import HEADER_BYTES
+from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.uncached import PAGE, write_uncached
@@ -35,16 +36,23 @@ _MAX_CONNECTIONS: Final = 64
 _LOG = logging.getLogger("keyquorum")
 
 
-async def push(store: Store, path: Path, *, connections: int, verify: bool, progress: ProgressCallback) -> DataSet:
+async def push(
+    store: Store,
+    path: Path,
+    *,
+    connections: int,
+    verify: bool,
+    progress: ProgressCallback,
+    sealed_under: Roster | None = None,
+) -> DataSet:
     """Upload the blocks that the store lacks. With ``verify``, also read each block back, and replace changed ones."""
     with _using(path):
         header = await asyncio.to_thread(read_sealed, path)
         await check_classification(store.connection, header.description.classification)
-        to_send = await store.header_to_send(header)
         meter = _Meter(progress, Stage.UPLOAD, header)
         async with _transfer(store, header, connections, meter) as transfer:
             layout = transfer.layout
-            announced = await store.announce(header, send=to_send)
+            announced = await store.announce(header, pushed=True, sealed_under=sealed_under)
             complete = announced.facts.complete
             present = await store.blocks(header)
             digests = [b""] * layout.count

@@ -122,7 +122,7 @@ class Store:
             if not (hint(page).more and hint(page).data_sets):
                 return
 
-    async def header_to_send(self, header: DataSetHeader) -> DataSetHeader:
+    async def _header_to_send(self, header: DataSetHeader, stored: DataSetHeader | None) -> DataSetHeader:
         """The header of a file to push, or the store's later one if the file's epoch is gone.
 
         Raises as :func:`kept_epoch` and :func:`require_not_erased`, and warns of an epoch that is not active."""
@@ -132,8 +132,7 @@ class Store:
             await self._check_epoch(header)
         except StateError:
             with suppress(StateError):  # an old file can still repair the blocks of a data set that was rewrapped
-                stored = (await self.get(header.digest)).header
-                if stored.key_id == header.key_id and stored.epoch > header.epoch:
+                if stored is not None and stored.key_id == header.key_id and stored.epoch > header.epoch:
                     await self._check_epoch(stored)
                     return stored
             raise
@@ -144,7 +143,7 @@ class Store:
         found = await kept_epoch(self._session, header.key_id, header.epoch)
         state = "retired" if self._session.profile.has_ended(header.key_id, header.epoch) else found.state
         if state != "active":
-            await require_not_erased(self._session, header.key_id, header.epoch)
+            await require_not_erased(self._session, found)
             _LOG.warning(
                 "warning: %s is sealed to epoch %d of key %s, which is %s. A thief of that epoch's seeds can read"
                 " the upload. For new data, run `keyquorum key export` again.",
@@ -157,13 +156,13 @@ class Store:
         *,
         rewrapped: bool = False,
         sealed_under: Roster | None = None,
-        send: DataSetHeader | None = None,
+        pushed: bool = False,
     ) -> Entry:
         """Register a data set or its newer header, and tell the custodians which epoch it needs.
 
         A header that was ``rewrapped`` may be the only one. If the ledger decides, it is stored only after a quorum has
         confirmed that its epoch is needed. Raises as :func:`notify` then. ``sealed_under`` is the roster whose
-        custodians have endorsed the sealing key of a new header. ``send`` is from :meth:`header_to_send`."""
+        custodians have endorsed the sealing key of a new header. The epoch of a ``pushed`` file is checked."""
         await self._check_own(header)
         # The coordinator could delay this command until the data set is removed, and pushed with its earlier epoch.
         began = self._session.clock()
@@ -176,12 +175,15 @@ class Store:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])
             confirmed.add(header.epoch)
         try:
-            before = {(await self.get(header.digest)).header.epoch}
+            stored = (await self.get(header.digest)).header
         except StateError:
-            before = set()
+            stored = None
+        before = set() if stored is None else {stored.epoch}
+        # This is the last question, because the coordinator could hold a later one until the epoch has ended.
+        send = await self._header_to_send(header, stored) if pushed else header
         if sealed_under is not None:  # stolen keys of an earlier roster could have endorsed it
             await self._session.require_unchanged(sealed_under, header.key_id, header.epoch)
-        if send is not None and send.epoch > header.epoch:  # stolen seeds could open the file's own header
+        if send.epoch > header.epoch:  # stolen seeds could open the file's own header
             entry = await self._announce_again(send)
         else:
             request = pb.AnnounceDataRequest(header=header.encoded, replaces=is_checked)

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
+from itertools import pairwise
 
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
@@ -16,6 +17,7 @@ from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.keys.epochs import store_epoch
+from keyquorum_coordinator.ledger.contents import Contents, follows, unpadded
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rosters import keep_roster, older_rosters
@@ -85,14 +87,18 @@ class Learning:
         if changes is None or self._has_rosters:
             return
         while (oldest := (await self._rosters())[-1]).first_roster:
+            found = None
             async with aclosing(changes.contents.candidates(oldest.previous, urgent=True)) as copies:
                 async for copy in copies:
-                    if (found := await asyncio.to_thread(_signed_predecessor, copy, oldest)) is not None:
-                        await self._database.write(partial(keep_roster, roster=found.roster, envelope=found.envelope))
+                    found = await asyncio.to_thread(_predecessor, await unpadded(copy), oldest) or found
+                    if found is not None and not found.missing(found.roster):
                         break
-                else:
-                    return
-        self._has_rosters = True
+            if found is None:
+                return
+            await self._database.write(partial(keep_roster, roster=found.roster, envelope=found.envelope))
+        pairs = [each for each in pairwise(await self._rosters()) if each[0].first_roster]
+        kept = [await _keep_successor(changes.contents, *each) for each in pairs]
+        self._has_rosters = all(kept)
 
     async def _learn_one(self, key_id: str, number: int) -> None:
         await self._store(await self._fetch(self._fanout.links, await self._rosters(), key_id, number))
@@ -180,13 +186,24 @@ class Learning:
         return [present, *await self._database.read(lambda x: list(map(peek_roster, older_rosters(x, present))))]
 
 
-def _signed_predecessor(envelope: bytes, later: Roster) -> Document | None:
+async def _keep_successor(contents: Contents, roster: Roster, before: Roster) -> bool:
+    """Store an envelope that clients can follow, if there is one. They also need the earlier operators' signatures."""
+    async with aclosing(contents.candidates(roster.digest, urgent=True)) as copies:
+        async for copy in copies:
+            if await asyncio.to_thread(follows, copy, before):
+                await contents.keep(copy)
+                return True
+    return False
+
+
+def _predecessor(envelope: bytes, later: Roster) -> Document | None:
     """The roster before ``later``, with only its operators' valid signatures. A liar could pad or spoil its copy."""
     with suppress(KeyquorumError):
         roster = peek_roster(envelope)
         if roster.digest == later.previous and roster.version < later.version:
             found = Document.peek(envelope).verified([roster], search=[roster])
-            return None if found.missing(roster) else found
+            # A hostile coordinator could have entered the first roster without signatures, which is valid.
+            return None if roster.first_roster and found.missing(roster) else found
     return None
 
 

@@ -53,6 +53,10 @@ class ClaimedEpoch:
         agreeing = [name for name, each in statements.items() if each.keys.get(self.name) in ("", self.held)]
         return quorum.is_qualified(agreeing)
 
+    def was_erased(self, statement: Statement) -> bool:
+        """Whether a custodian knows this older epoch as erased. The ledger has no erasure from before its say."""
+        return statement.keys.get(self.name) == self.held and self.name not in statement.holds
+
     def holders(self, statements: Mapping[str, Statement]) -> set[str]:
         """The custodians that have this certificate of an epoch that is older than the ledger's say."""
         return {name for name, each in statements.items() if each.keys.get(self.name) == self.held}

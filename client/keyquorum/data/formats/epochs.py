@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
+from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
 if TYPE_CHECKING:
@@ -39,14 +40,15 @@ async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecor
     return found
 
 
-async def require_not_erased(session: Session, key: str, number: int) -> None:
+async def require_not_erased(session: Session, epoch: KeyRecord) -> None:
     """Raise :class:`UnavailableError` (``NO_QUORUM``) unless a quorum knows of no erasure of this epoch."""
     if (changes := session.changes()) is None:
         return
     # One corrupt custodian could deny an erasure, so that no quorum states it.
-    topic = epoch_topic(key, number)
-    statements = await changes.about_keys((topic,), (), (key,))
-    states = {name: each.topic(topic.tag) for name, each in statements.current.items()}
+    key, number = epoch.key_id, epoch.epoch
+    topic, claimed = epoch_topic(key, number), ClaimedEpoch(key, number, epoch.certificate_sha256)
+    statements = await changes.about_keys((topic,), (), (claimed.name,))
+    states = {name: each.topic(topic.tag) for name, each in statements.current.items() if not claimed.was_erased(each)}
     keeping = [name for name, each in states.items() if ERASED not in (each.newest_means, each.kept_means)]
     if not session.profile.quorum.is_qualified(keeping):
         raise UnavailableError(

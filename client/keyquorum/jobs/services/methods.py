@@ -21,10 +21,12 @@ from keyquorum.cluster.keys import fetch_key
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import ChangedError, Session
 from keyquorum.data.listing import ledger_report, revocation_report
+from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.data.methods import DataMethods
 from keyquorum.data.notices import track
+from keyquorum.data.push_pull import push
 from keyquorum.data.sealed.sealing import Sealer, describe
-from keyquorum.data.storage_methods import StorageMethods
+from keyquorum.data.store import Store
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
@@ -51,6 +53,7 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
+from keyquorum_runtime.blocks.transfer import CONNECTIONS
 from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
 from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
@@ -167,7 +170,11 @@ class ServiceMethods:
             envelope, bundle = await asyncio.to_thread(_pack, found, to, owner, now, end)
             if PACKAGES_MOUNT in found.settings.options.data:
                 await self._session.require_unchanged(to.roster, to.key_id, to.epoch)
-                await StorageMethods(self._session).data_push(sealed)
+                store = Store(self._session)
+                await push(
+                    store, sealed, connections=CONNECTIONS, verify=False, progress=silent, sealed_under=to.roster
+                )
+                await publish_mailbox(self._session)
         manifest, payload = open_manifest(envelope, owner.identity.public)
         # The coordinator gets the service only after the ledger has listed it, so a failure here leaves nothing usable.
         decided = listing is None or await listing.service(manifest, revocation_id(subject(payload)), follows)

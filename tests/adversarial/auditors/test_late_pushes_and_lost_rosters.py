@@ -1,0 +1,135 @@
+"""A push notices an epoch's end. A restored coordinator learns rosters, whichever envelopes the ledger has."""
+
+from dataclasses import replace
+
+import pytest
+from sqlalchemy import update
+
+from keyquorum.data import push_pull
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.store import Store
+from keyquorum.jobs.services import methods
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.storage.database import KeyRow
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.operators.roster import RELEASE, sign_roster
+from tests.adversarial.auditors.test_missed_epochs import seal
+from tests.adversarial.auditors.test_pushes_of_erased_epochs import announced
+from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, next_roster, older, scene
+from tests.adversarial.rosters.test_held_sealing_keys import folder, hold, rotate
+from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.support.custodian import new_roster, save_keys
+
+__all__ = ["announced", "folder", "older", "scene"]
+
+
+@pytest.mark.parametrize("state", ["retired", "destroyed"])
+async def test_a_held_push_notices_the_end_of_its_epoch(scene, tmp_path, monkeypatch, caplog, announced, state):
+    honest = Store.get
+
+    async def held(*given):
+        monkeypatch.setattr(Store, "get", honest)
+        await rotate(scene)
+        if state == "destroyed":
+            await _destroy(scene, 2)
+        assert (await client.key("key-1", epoch=2)).state == state
+        return await honest(*given)
+
+    await rotate(scene)
+    async with connect(scene) as client:
+        file = seal(scene, await client.key_export("key-1"), tmp_path)
+        monkeypatch.setattr(Store, "get", held)
+        if state == "destroyed":
+            await fails(Reason.KEY_STATE, client.data_push(file))
+            assert not announced
+        else:
+            await client.data_push(file)
+            assert "which is retired" in caplog.text
+
+
+async def deny_erasure(older, claimed):
+    await _destroy(older, 1)
+    await next_roster(older, oldest_release=RELEASE)
+    lie = update(KeyRow).filter_by(epoch=1).values(state=claimed)
+    await older.running.server.database.write(lambda session: session.execute(lie))
+
+
+@pytest.mark.parametrize("claimed", ["retired", "active"])
+async def test_an_erasure_from_before_the_upgrade_cannot_be_denied(older, tmp_path, announced, claimed):
+    async with connect(older) as client:
+        file = seal(older, await client.key_export("key-1"), tmp_path)
+    if claimed == "retired":
+        await rotate(older)
+    await deny_erasure(older, claimed)
+    async with connect(older) as client:
+        assert (await client.key("key-1", epoch=1)).state != "active"
+        await fails(Reason.NO_QUORUM, client.data_push(file))
+    assert not announced
+
+
+@pytest.mark.parametrize("envelope", ["stranger", "padded"])
+async def test_a_spoiled_envelope_in_the_ledger_hides_no_roster(older, monkeypatch, envelope):
+    restore, honest = backed_up(older), Changes.append
+
+    async def append(self, content, *given, **named):
+        if b"keyquorum.roster.v3" in content:
+            content = spoiled.setdefault(
+                0,
+                sign_roster(older.committee.roster, [Identity.generate()])
+                if envelope == "stranger"
+                else content + b" " * (7 << 20),
+            )
+        return await honest(self, content, *given, **named)
+
+    spoiled = {}
+    with monkeypatch.context() as patch:
+        patch.setattr(Changes, "append", append)
+        await next_roster(older, oldest_release=RELEASE)
+    assert older.committee.nodes["ch-1"].changes.content(older.committee.roster.digest) == spoiled[0]
+    await rotate(older)
+    await next_roster(older)
+    await restore()
+    await older.running.server.tending.look()
+    async with connect(older) as client:
+        with await client.data_key("key-1", **ABOUT) as key:
+            assert key.epoch == 2
+
+
+async def test_a_service_sends_no_wheels_under_an_ended_epoch(scene, folder, monkeypatch, announced):
+    def large_wheels(found, to, _, out):
+        header = read_sealed(seal(scene, to, out.parent).rename(out))
+        options = replace(found.settings.options, data={methods.PACKAGES_MOUNT: header.digest})
+        return replace(found, settings=replace(found.settings, options=options))
+
+    await rotate(scene)
+    monkeypatch.setattr(methods, "_seal_large_wheels", large_wheels)
+    monkeypatch.setattr(methods, "_pack", lambda *_: (b"", b""))
+    hold(monkeypatch, push_pull, "check_classification", lambda: rotate(scene))
+    async with connect(scene) as client:
+        with pytest.raises(KeyquorumError) as caught:
+            await client.service_create(folder, key="key-1", until="1d")
+    assert (announced, caught.value.reason) == ([], Reason.KEY_STATE)
+
+
+async def test_a_client_follows_new_operators_through_a_restored_coordinator(scene, monkeypatch):
+    def with_new_operator(committee):
+        (keys := committee.folder / f"operator-{committee.roster.version}").mkdir()
+        old, committee.operator = committee.operator, save_keys(keys, "olga", "operator")
+        new_roster(committee)
+        envelope = sign_roster(committee.roster, [old.identity, committee.operator.identity])
+        for name in committee.ids:
+            (rosters := committee.directory(name) / "rosters").mkdir(exist_ok=True)
+            (rosters / f"{committee.roster.version}.json").write_bytes(envelope)
+
+    restore = backed_up(scene)
+    async with connect(scene) as client:
+        await next_roster(scene)
+        await rotate(scene)
+        monkeypatch.setattr(f"{next_roster.__module__}.new_roster", with_new_operator)
+        await next_roster(scene)
+        await next_roster(scene)
+        await restore()
+        await scene.running.server.tending.look()
+        assert ((await client.key("key-1")).epoch, client.profile.roster.version) == (2, 5)
