@@ -38,7 +38,7 @@ async def test_a_job_outlasts_a_custodian_that_lacks_its_epoch(scene, tmp_path, 
             shutil.rmtree(folder)
             (tmp_path / "disk").rename(folder)
             await scene.up(behind)
-            await scene.running.server.fanout.links[behind].probe()
+            await scene.probe(behind)
             monkeypatch.setattr(Answering, "_released", answer)
             assert "UNKNOWN_KEY" in (await worker.one(job.id)).reason
             assert (await dispatcher._jobs.get(job.id)).state == "ready"

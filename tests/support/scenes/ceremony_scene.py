@@ -16,7 +16,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.derivation import root
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -52,6 +52,15 @@ class CeremonyScene:
     async def down(self, name: str) -> None:
         await self.servers.pop(name).stop(0)
         self.committee.nodes.pop(name).close()
+
+    async def probe(self, name: str) -> None:
+        """Have the coordinator probe a custodian. After a restart, gRPC pauses before it connects again."""
+        async with asyncio.timeout(30):
+            while True:
+                try:
+                    return await self.running.server.fanout.links[name].probe()
+                except UnavailableError:
+                    await asyncio.sleep(0.05)
 
     async def another_coordinator(self) -> None:
         """Replace the coordinator with a new one that has none of its data."""
