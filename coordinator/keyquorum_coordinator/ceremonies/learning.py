@@ -98,7 +98,9 @@ class Learning:
             await self._database.write(partial(keep_roster, roster=found.roster, envelope=found.envelope))
         pairs = [each for each in pairwise(await self._rosters()) if each[0].first_roster]
         kept = [await _keep_successor(changes.contents, *each) for each in pairs]
-        self._has_rosters = all(kept)
+        # Without the first roster, clients would get a liar's copy of the second one.
+        has_first = not pairs or await changes.contents.find(self._fanout.roster.cluster_id) is not None
+        self._has_rosters = has_first and all(kept)
 
     async def _learn_one(self, key_id: str, number: int) -> None:
         await self._store(await self._fetch(self._fanout.links, await self._rosters(), key_id, number))

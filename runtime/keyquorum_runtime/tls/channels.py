@@ -42,6 +42,7 @@ class FollowingChannel(grpc.aio.Channel):
         self._used = identity.current(), present_roots(roots)
         self._channel = connect(*self._used)
         self._closing: dict[asyncio.Task[None], grpc.aio.Channel] = {}
+        self.closed = False
         self.metadata: tuple[tuple[str, str], ...] = ()
         """What every call sends in addition to its own metadata."""
 
@@ -67,6 +68,7 @@ class FollowingChannel(grpc.aio.Channel):
         self._reconnect()
 
     async def close(self, grace: float | None = None) -> None:
+        self.closed = True
         closing, self._closing = self._closing, {}
         for task in closing:
             task.cancel()
@@ -120,6 +122,8 @@ class _Method:
         self._call: Callable[..., Any] | None = None
 
     def __call__(self, *given: Any, **named: Any) -> Any:
+        if self._channel.closed:  # gRPC would register a new method in freed memory, which can crash the process
+            raise grpc.aio.UsageError("the channel is closed")
         present = self._channel.present()
         if self._call is None or present is not self._made_for:
             self._made_for = present
