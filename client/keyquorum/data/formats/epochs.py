@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
-from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
 if TYPE_CHECKING:
@@ -42,6 +41,8 @@ async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecor
 
 async def require_not_erased(session: Session, epoch: KeyRecord) -> None:
     """Raise :class:`UnavailableError` (``NO_QUORUM``) unless a quorum knows of no erasure of this epoch."""
+    from keyquorum_core.changes.real_epochs import ClaimedEpoch  # late, so that `data decrypt` starts quickly
+
     if (changes := session.changes()) is None:
         return
     # One corrupt custodian could deny an erasure, so that no quorum states it.
