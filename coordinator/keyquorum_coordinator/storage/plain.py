@@ -32,7 +32,7 @@ class Statements(Protocol):
     """An open transaction."""
 
     def execute(self, statement: str, values: tuple[Any, ...] = ..., /) -> Result: ...
-    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> object: ...
+    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> None: ...
 
 
 class _Connected:
@@ -43,8 +43,8 @@ class _Connected:
     def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> Result:
         return self._connection.exec_driver_sql(statement.replace("?", self._mark), values)
 
-    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> object:
-        return self._connection.exec_driver_sql(statement.replace("?", self._mark), rows)
+    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> None:
+        self._connection.exec_driver_sql(statement.replace("?", self._mark), rows)
 
 
 class _Direct:
@@ -60,9 +60,10 @@ class _Direct:
             raise DBAPIError.instance(None, None, error, sqlite3.Error) from None
         return result
 
-    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> object:
+    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> None:
+        # The cursor must end here: it holds its statement, and would keep the file open after the connection's close.
         try:
-            return self._driver.executemany(statement, rows)
+            self._driver.executemany(statement, rows)
         except sqlite3.Error as error:
             raise DBAPIError.instance(None, None, error, sqlite3.Error) from None
 

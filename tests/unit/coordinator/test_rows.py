@@ -1,9 +1,10 @@
 """Tests that the quick ways to read rows give the same answers as a session."""
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import delete, text
 
 from keyquorum_coordinator.storage.database import StaleRow
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rows import by_key, copies
 from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.direct import open_database
@@ -45,3 +46,14 @@ async def test_copies_have_all_columns_and_a_failed_read_is_a_storage_error(data
     with pytest.raises(UnavailableError) as caught:
         await database.read_plain(read)
     assert caught.value.reason is Reason.STORAGE
+
+
+async def test_what_a_transaction_returns_does_not_keep_the_database_open(database, tmp_path):
+    forget = "DELETE FROM stale_custodians WHERE epoch = ?"
+    returned = [
+        await database.write(lambda session: within(session).executemany(forget, [(1,), (3,)])),
+        await database.write(lambda session: within(session).execute(forget, (2,))),
+        await database.write(lambda session: session.execute(delete(StaleRow))),
+    ]
+    database.close()
+    assert [each.name for each in tmp_path.glob("rows.db*")] == ["rows.db"], returned
