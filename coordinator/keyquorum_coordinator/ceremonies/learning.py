@@ -210,7 +210,4 @@ def _predecessor(envelope: bytes, later: Roster) -> Document | None:
 
 
 def _says_erased(statement: Statement, claimed: ClaimedEpoch, tag: str) -> bool:
-    if statement.topic(tag).decided_means == ERASED:
-        return True
-    # An erasure from before the ledger's say leaves a certificate without seeds.
-    return statement.keys.get(claimed.name) == claimed.held and claimed.name not in statement.holds
+    return statement.topic(tag).decided_means == ERASED or claimed.was_erased(statement)
