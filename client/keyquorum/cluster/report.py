@@ -17,7 +17,7 @@ from typing import Final, Self
 
 from keyquorum.cluster.changes import Changes, Reading
 from keyquorum_core.causes import grouped
-from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
+from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, Outcome, Statements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.timestamps import LAST_SECOND, utc
@@ -302,7 +302,11 @@ def in_words(found: Confirmation) -> str:
         return "is in force now"
     if found.outcome is Outcome.DECIDED:
         date = f"{utc(min(found.everywhere_by, LAST_SECOND))} UTC"
-        return f"is decided, and in force everywhere by {date} if all have the same `max_decision_age` ({missing})"
+        where = f"everywhere by {date}"
+        # No date binds an admin, and a custodian with its own `policy_signers` never uses the operators' policy.
+        if HELD_BACK in found.missing.values():
+            where = f"by {date} where no admin holds it back,"
+        return f"is decided, and in force {where} if all have the same `max_decision_age` ({missing})"
     if found.outcome is Outcome.FAILED:
         return "has failed: it did not enter the ledger in time"
     if found.applied:

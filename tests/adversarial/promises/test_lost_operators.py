@@ -175,7 +175,7 @@ def test_corrupt_custodians_and_the_coordinator_install_nobody(committee: Commit
     refusal(Reason.SIGNATURE_MISSING, committee.open, honest)
 
 
-def test_readers_cannot_see_the_waiting_period_but_replaced_keys_install_nobody_in_the_ledger(
+def test_readers_cannot_see_the_waiting_period_but_a_replaced_roster_gets_no_successor_in_the_ledger(
     committee: Committee, deciding: tuple[str, ...], per: LoadedKeys
 ) -> None:
     """Only an honest signer's clock enforces the wait. So the keys of a whole deciding set must not count for ever."""
