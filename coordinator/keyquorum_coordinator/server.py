@@ -56,6 +56,7 @@ from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, 
 from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import kept_headers
+from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_coordinator.drills import store as drill_store
 from keyquorum_coordinator.drills.engine import Circumstances, Drills
 from keyquorum_coordinator.drills.identity import load_drill_key
@@ -468,6 +469,7 @@ class CoordinatorServer:
             keep_running(self.collateral.run),
             keep_running(self._sweep),
             keep_running(self._forget_headers),
+            keep_running(HeaderCopies(self.database, self._objects).run),
             keep_running(self.job_requests.retention.run),
             keep_running(self._measure),
             keep_running(self._look_ahead),

@@ -123,7 +123,8 @@ async def _move(
                     await notify(session, key_id, epoch, change, files, report=report, as_of=as_of)
     except KeyquorumError as error:
         _LOG.warning(
-            "The custodians may not know which epoch of key %s file %s needs (%s). See `keyquorum data register`.",
+            "The custodians may not know which epoch of key %s file %s needs (%s). When a quorum answers, repeat a"
+            " push, or see `keyquorum data register`.",
             key_id,
             min(now or before)[1],
             error.reason,

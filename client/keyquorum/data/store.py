@@ -145,8 +145,9 @@ class Store:
         if state != "active":
             await require_not_erased(self._session, found)
             _LOG.warning(
-                "warning: %s is sealed to epoch %d of key %s, which is %s. A thief of that epoch's seeds can read"
-                " the upload. For new data, run `keyquorum key export` again.",
+                "warning: this copy of %s is sealed to epoch %d of key %s, which is %s. A thief of that epoch's seeds"
+                " can read the upload. Move it with `keyquorum data rewrap`. For new data, run"
+                " `keyquorum key export` again.",
                 *(header.description.name, header.epoch, header.key_id, state),
             )
 

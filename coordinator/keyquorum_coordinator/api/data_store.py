@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.data.blocks import Blocks
+from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_coordinator.jobs import services
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.releasing.grants import may_decrypt
@@ -22,7 +23,7 @@ from keyquorum_coordinator.storage.objects import ObjectStorage
 from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
 from keyquorum_runtime.blocks.layout import SAME_HOST, Layout
@@ -52,6 +53,7 @@ class DataStoreService(rpc.DataStoreServicer):
         self._jobs = jobs
         self._database = jobs.database
         self._objects = objects
+        self._copies = HeaderCopies(jobs.database, objects)
         self._clock = clock
         self._writing: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
@@ -78,7 +80,15 @@ class DataStoreService(rpc.DataStoreServicer):
         announce = partial(
             catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces, unfinished=UNFINISHED
         )
-        return await self._database.write(partial(announce, may_replace=may_replace))
+        # The copy goes first: an owner that sees the new header no longer has the old epoch kept.
+        would_replace = partial(catalogue.would_replace, header, request.replaces)
+        if is_copied := may_replace and await self._database.read(would_replace):
+            await self._copies.keep(header)
+        entry = await self._database.write(partial(announce, may_replace=may_replace))
+        if is_copied:
+            with suppress(UnavailableError):  # the rewrap is done; the next one deletes them
+                await self._copies.forget_before(header)
+        return entry
 
     async def _may_still_store(self, header: DataSetHeader) -> bool:
         """Whether the member who has signed this header may store its data set now."""
@@ -174,6 +184,7 @@ class DataStoreService(rpc.DataStoreServicer):
         # The entry goes last, so that an interrupted removal can be repeated.
         await self._database.write(partial(catalogue.mark, blocks.layout.data_set, False))
         await blocks.remove()
+        await self._copies.remove(header.digest)
         await self._database.write(partial(catalogue.forget, blocks.layout.data_set))
         return pb.RemoveDataSetResponse()
 

@@ -35,7 +35,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateE
 from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["Destroying"]
+__all__ = ["Destroying", "mark_destroyed"]
 
 
 class Destroying(Driver):
@@ -141,16 +141,19 @@ class Destroying(Driver):
             self.enter_leaf(session, digest)
             for name, envelope in envelopes.items():
                 session.merge(CeremonyReceiptRow(ceremony_id=plan.ceremony_id, custodian=name, receipt=envelope))
-            where = (KeyRow.key_id == plan.key_id, KeyRow.epoch == plan.epoch)
-            session.execute(update(KeyRow).where(*where).values(state="destroyed", ended_at=now))
-            session.execute(delete(StaleRow).where(StaleRow.key_id == plan.key_id, StaleRow.epoch == plan.epoch))
-            session.execute(delete(NoticeRow).filter_by(key_id=plan.key_id, epoch=plan.epoch))
+            mark_destroyed(session, plan.key_id, plan.epoch, now)
 
         await self.end(work)
         total = len(receipts)
         erased = sum(receipt.erased for receipt in receipts.values())
         note = f"{erased} seeds erased, {total} receipts{backups}"
         self.tell(CeremonyProgress(plan.ceremony_id, Step.DONE, "", total, total, note=note))
+
+
+def mark_destroyed(session: Session, key_id: str, epoch: int, now: int) -> None:
+    session.execute(update(KeyRow).filter_by(key_id=key_id, epoch=epoch).values(state="destroyed", ended_at=now))
+    session.execute(delete(StaleRow).filter_by(key_id=key_id, epoch=epoch))
+    session.execute(delete(NoticeRow).filter_by(key_id=key_id, epoch=epoch))
 
 
 def _backups(answers: Mapping[str, pb.EraseResponse]) -> str:

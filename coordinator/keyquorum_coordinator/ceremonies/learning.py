@@ -1,4 +1,4 @@
-"""Adds the epochs that custodians or the ledger have, and that this coordinator's database lacks."""
+"""Adds the epochs and erasures that custodians or the ledger have, and that this coordinator's database lacks."""
 
 from __future__ import annotations
 
@@ -11,10 +11,14 @@ from contextlib import aclosing, suppress
 from functools import partial
 from itertools import pairwise
 
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.ceremonies.destroy import mark_destroyed
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data.kept_headers import may_be_erased
 from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.keys.epochs import store_epoch
 from keyquorum_coordinator.ledger.contents import Contents, follows, unpadded
@@ -161,7 +165,7 @@ class Learning:
         return is_older and claimed.is_uncontested(stated, quorum)
 
     async def _search(self, known: set[tuple[str, int]]) -> None:
-        """Learn the epochs that only the ledger has, if a search is due."""
+        """Learn the epochs and erasures that only the ledger has, if a search is due."""
         if self._lost is None or not self._fanout.roster.cluster_id or time.monotonic() < self._next_search:
             return
         if not self._fanout.quorum.is_qualified([link.id for link in self._fanout.links.values() if link.connected]):
@@ -172,6 +176,20 @@ class Learning:
         self._next_search = time.monotonic() + _SEARCH_PAUSE
         for key_id, numbers in sorted(found.items()):
             await self._attempt(("lost", key_id), partial(self._learn_lost, self._lost, key_id, numbers))
+        await self._attempt("erasures", partial(self._learn_erasures, self._lost))
+
+    async def _learn_erasures(self, lost: LostEpochs) -> None:
+        def is_held(where: _Where) -> bool:
+            links = self._fanout.links.values()
+            return self._fanout.quorum.is_qualified([link.id for link in links if where in link.keys])
+
+        def mark(key_id: str, epoch: int, session: Session) -> None:
+            if not may_be_erased(key_id, epoch, session):  # otherwise its ceremony still collects receipts
+                mark_destroyed(session, key_id, epoch, self._now())
+
+        live = [(each.key_id, each.epoch) for each in await self._ceremonies.keys() if each.state != "destroyed"]
+        async for where in lost.erased([where for where in live if not is_held(where)]):
+            await self._database.write(partial(mark, *where))
 
     async def _learn_lost(self, lost: LostEpochs, key_id: str, numbers: set[int]) -> None:
         async for envelope in lost.certificates(key_id, numbers):

@@ -1,7 +1,7 @@
-"""Finds the epochs that the ledger has decided, and whose seeds the custodians have lost.
+"""Finds the epochs that the ledger has decided, and whose seeds the custodians have lost or erased.
 
-Clients refuse a list of keys without them (docs/spec/ceremony.md, "The ledger"). No keystore has their certificates,
-so these come from the ledger.
+Clients refuse a list of keys without the lost ones (docs/spec/ceremony.md, "The ledger"). No keystore has their
+certificates, so these come from the ledger.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Container, Mapping
+from collections.abc import AsyncIterator, Collection, Container, Mapping, Sequence
 from contextlib import aclosing
 
 from google.protobuf.message import DecodeError
@@ -19,8 +19,8 @@ from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.changes.epochs import Span, key_topic
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
+from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
@@ -67,6 +67,17 @@ class LostEpochs:
                 naming[name].append(custodian)
         # A liar could name an erased epoch, or thousands that never existed.
         return [name for name, custodians in naming.items() if self._fanout.quorum.is_qualified(custodians)]
+
+    async def erased(self, epochs: Sequence[tuple[str, int]]) -> AsyncIterator[tuple[str, int]]:
+        """Those of the epochs whose erasure a quorum states as decided."""
+        for at in range(0, len(epochs), MAX_ASKED):
+            asked = {epoch_topic(*where).tag: where for where in epochs[at : at + MAX_ASKED]}
+            question = Question(secrets.token_hex(16), topics=tuple(asked))
+            statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+            for tag, where in asked.items():
+                stating = [name for name, each in statements.current.items() if each.topic(tag).decided_means == ERASED]
+                if self._fanout.quorum.is_qualified(stating):
+                    yield where
 
     async def certificates(self, key_id: str, numbers: Collection[int]) -> AsyncIterator[bytes]:
         """The decided certificates of these epochs, the newest first. Raises ``NO_QUORUM`` and ``UNAVAILABLE``."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache, partial
 from typing import Final
 
 from sqlalchemy import ColumnElement, delete, func, select, true, update
@@ -27,9 +28,12 @@ __all__ = [
     "named",
     "needs_epoch",
     "page",
+    "recover",
     "services_under_epochs",
+    "stranded",
     "under_epochs",
     "unname",
+    "would_replace",
 ]
 
 _MAX_SETS: Final = 10_000  # of one owner
@@ -63,7 +67,7 @@ def announce(
             next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`. A running "
             "service gets new data by another name and `keyquorum service update`.",
         )
-    if row is not None and (row.epoch > header.epoch or (row.epoch == header.epoch and not replaces)):
+    if row is not None and not _is_later(header, row, replaces):
         return _message(row)
     # With a TLS key of the team, a former member could overwrite the only copy of the data's key.
     if row is not None and not may_replace and row.header != header.encoded:
@@ -89,6 +93,38 @@ def announce(
     row.key_id, row.epoch, row.header = header.key_id, header.epoch, header.encoded
     session.add(row)
     return _message(row)
+
+
+def would_replace(header: DataSetHeader, replaces: bool, session: Session) -> bool:
+    """Whether :func:`announce` would put this header in place of another. Raises ``EPOCH`` and ``KEY_STATE``."""
+    row = session.get(DataSetRow, header.digest)
+    if row is None or row.key_id != header.key_id or row.header == header.encoded:
+        return False
+    if is_later := _is_later(header, row, replaces):
+        _check_epoch(session, header)
+    return is_later
+
+
+def _is_later(header: DataSetHeader, row: DataSetRow, replaces: bool) -> bool:
+    return header.epoch > row.epoch or (header.epoch == row.epoch and replaces)
+
+
+def stranded(session: Session) -> list[tuple[str, int]]:
+    """Digest and epoch of the data sets whose epochs are erased."""
+    is_erased = cache(partial(kept_headers.may_be_erased, session=session))
+    rows = session.execute(select(DataSetRow.digest, DataSetRow.key_id, DataSetRow.epoch))
+    return [(digest, epoch) for digest, key_id, epoch in rows if is_erased(key_id, epoch)]
+
+
+def recover(digest: str, header: DataSetHeader, session: Session) -> None:
+    """Replace the header of an erased epoch by a later one. Raises ``STATE``, ``EPOCH`` and ``KEY_STATE``."""
+    row = session.get(DataSetRow, digest)
+    if row is None or header.digest != digest or not would_replace(header, False, session):
+        raise StateError(Reason.STATE, "this is no later header of the data set")
+    # The object store can return a false or outdated copy, which must not replace a header that works.
+    if not kept_headers.may_be_erased(row.key_id, row.epoch, session):
+        raise StateError(Reason.STATE, "the data set's epoch still exists")
+    row.epoch, row.header = header.epoch, header.encoded
 
 
 def _check_epoch(session: Session, header: DataSetHeader) -> None:

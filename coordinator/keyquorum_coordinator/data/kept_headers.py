@@ -20,7 +20,7 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import peek_request
 
-__all__ = ["erasures", "find", "forget_ended", "keep"]
+__all__ = ["erasures", "find", "forget_ended", "keep", "may_be_erased"]
 
 # After the others have erased, a liar can withhold its receipt or have the ceremony abandoned.
 _CONSENTED: Final = (CeremonyRow.kind == "destroy") & (CeremonyRow.present != "")
@@ -50,7 +50,7 @@ def keep(data: DataSetRow, new_epoch: int, unfinished: tuple[str, ...], session:
         kept = DataSetHeader.open(header).epoch
         if kept == epoch:  # it lasts as long as its job or service
             return True
-        return rule_of(epoch) != rule_of(data.epoch) and not _may_be_erased(data.key_id, kept, session)
+        return rule_of(epoch) != rule_of(data.epoch) and not may_be_erased(data.key_id, kept, session)
 
     open_jobs = JobRow.key_id == data.key_id, JobRow.state.in_(unfinished)
     running = ServiceRow.key_id == data.key_id, ~ServiceRow.revoked
@@ -84,12 +84,13 @@ def find(manifest: Manifest, digest: str, session: Session) -> bytes | None:
     if found is None:
         return None
     epoch = DataSetHeader.open(found).epoch
-    if epoch != manifest.epoch and _may_be_erased(manifest.key_id, epoch, session):
+    if epoch != manifest.epoch and may_be_erased(manifest.key_id, epoch, session):
         return None
     return found
 
 
-def _may_be_erased(key_id: str, epoch: int, session: Session) -> bool:
+def may_be_erased(key_id: str, epoch: int, session: Session) -> bool:
+    """Whether the epoch is destroyed, or all custodians have consented to that."""
     if session.scalar(select(KeyRow.state).filter_by(key_id=key_id, epoch=epoch)) == "destroyed":
         return True
     ceremonies = select(CeremonyRow.number).filter_by(key_id=key_id, epoch=epoch)

@@ -177,8 +177,9 @@ def _check_epoch(manifest: Manifest | KeyRequest, epochs: Epochs) -> None:
         raise RefusedError(
             Reason.KEY_STATE,
             f"key {manifest.key_id} epoch {manifest.epoch} is not in use",
-            expected="active",
+            expected="an epoch that is active or retired",
             actual=state,
+            next_step="Use a copy of the data that was rewrapped in time. For new work, use the key's newest epoch.",
         )
 
 

@@ -156,7 +156,9 @@ def of_epochs(epochs: Iterable[tuple[str, int, KeyPolicy, int, int]]) -> Iterato
             yield CalendarEntry(created_at + policy.rotate_after_seconds, "rotation", what, then, remedy)
     for key_id, (at, epoch) in next_erasure.items():
         what, then = f"retired epoch {epoch} of key {key_id}", "it is erased, unless an owner has registered a need"
-        yield CalendarEntry(at, "erasure", what, then, "Owners run `keyquorum data rewrap` for the files under it.")
+        yield CalendarEntry(
+            at, "erasure", what, then, "Owners run `keyquorum data rewrap FILE` for each file under it."
+        )
 
 
 class _Gauge(Protocol):

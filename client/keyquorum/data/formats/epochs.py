@@ -33,8 +33,9 @@ async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecor
             f"epoch {found.epoch} of key {key} was destroyed: data under it can't be decrypted any more",
             expected="an epoch that is active or retired",
             actual=found.state,
-            next_step="Use a copy that was rewrapped in time. Rewrap other files under retired epochs before their "
-            "retain_seconds have passed: keyquorum data rewrap FILE",
+            next_step="Use a copy that was rewrapped in time, or seal the original with a new file from `keyquorum key "
+            "export`. Rewrap other files under retired epochs before their retain_seconds "
+            "have passed: keyquorum data rewrap FILE",
         )
     return found
 

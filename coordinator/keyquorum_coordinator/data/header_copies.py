@@ -1,0 +1,85 @@
+"""Copies of rewrapped headers in the object store (docs/spec/data-store.md).
+
+A restored database has the header from before a rewrap, but custodians no longer keep that epoch."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from functools import partial
+from typing import Final
+
+from keyquorum_coordinator.data import catalogue, kept_headers
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.objects import ObjectStorage, stored
+from keyquorum_core.datasets.header import MAX_HEADER, DataSetHeader
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_runtime.system.logs import logger
+
+__all__ = ["HeaderCopies"]
+
+_LOOK_SECONDS: Final = 5.0
+_LOOKS_PER_RETRY: Final = 12
+_EPOCH: Final = re.compile(r"/([0-9]{1,19})\Z")
+
+_log = logger()
+
+
+class HeaderCopies:
+    """Methods raise :class:`UnavailableError` (``STORAGE``)."""
+
+    def __init__(self, database: Database, objects: ObjectStorage) -> None:
+        self._database = database
+        self._objects = objects
+
+    async def keep(self, header: DataSetHeader) -> None:
+        await stored(self._objects.put, f"headers/{header.digest}/{header.epoch}", header.encoded)
+
+    async def forget_before(self, header: DataSetHeader) -> None:
+        """Delete the copies of earlier epochs, whose seeds may be stolen."""
+        if earlier := [path for epoch, path in await self._copies(header.digest) if epoch < header.epoch]:
+            await stored(self._objects.delete, earlier)
+
+    async def remove(self, digest: str) -> None:
+        await stored(self._objects.clear, f"headers/{digest}")
+
+    async def run(self) -> None:
+        """Call :meth:`recover` at the start, and after each erasure."""
+        handled = Counter[str]()
+        while True:
+            await asyncio.sleep(_LOOK_SECONDS)
+            try:
+                if (erasures := await self._database.read(kept_headers.erasures)) == handled or await self.recover():
+                    handled = erasures
+                    continue
+            except KeyquorumError as error:
+                _log.error("data.headers_not_recovered", reason=str(error.reason), message=error.message)
+            await asyncio.sleep(_LOOK_SECONDS * _LOOKS_PER_RETRY)
+
+    async def recover(self) -> bool:
+        """Give each data set of an erased epoch its newest usable copy. Returns False if it is worth another try."""
+        stranded = await self._database.read(catalogue.stranded)
+        return all([await self._recover(digest, epoch) for digest, epoch in stranded])
+
+    async def _recover(self, digest: str, erased: int) -> bool:
+        is_final = True
+        for path in [path for epoch, path in await self._copies(digest) if epoch > erased]:
+            try:
+                header = await asyncio.to_thread(
+                    DataSetHeader.open, await stored(self._objects.get, path, 0, MAX_HEADER)
+                )
+                await self._database.write(partial(catalogue.recover, digest, header))
+            except KeyquorumError as error:
+                _log.warning("data.header_unusable", object=path, reason=str(error.reason))
+                # A restored coordinator may not have learned the copy's epoch yet.
+                is_final &= error.reason not in (Reason.EPOCH, Reason.STORAGE)
+            else:
+                _log.info("data.header_recovered", data_set=digest, epoch=header.epoch)
+                return True
+        return is_final
+
+    async def _copies(self, digest: str) -> list[tuple[int, str]]:
+        """Epoch and path, the newest first."""
+        paths = await stored(self._objects.paths, f"headers/{digest}")
+        return sorted(((int(name[1]), path) for path in paths if (name := _EPOCH.search(path))), reverse=True)

@@ -1,0 +1,100 @@
+"""A data set that was rewrapped after the coordinator's backup outlasts its earlier epoch."""
+
+import asyncio
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum_coordinator.data import catalogue, header_copies
+from keyquorum_coordinator.data.header_copies import HeaderCopies
+from keyquorum_core.errors import Reason, RefusedError
+from tests.adversarial.auditors.test_missed_epochs import seal
+from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
+from tests.adversarial.rosters.test_held_sealing_keys import rotate
+from tests.integration.custodian.test_restored_with_coordinator import _destroy
+
+__all__ = ["older", "scene"]
+
+
+@pytest.fixture
+async def moved(scene, tmp_path):
+    """The data set ``d`` has epoch 2 in the backup, and 3 now."""
+    await rotate(scene)
+    async with connect(scene) as client:
+        digest = (await client.data_push(seal(scene, await client.key_export("key-1"), tmp_path))).digest
+        restore = backed_up(scene)
+        await rotate(scene)
+        await client.data_rewrap("d")
+    copies = Path(scene.running.config.store_place, "headers", digest)
+    return SimpleNamespace(restore=restore, digest=digest, copies=copies)
+
+
+async def stored_epoch(scene, moved):
+    return (await scene.running.server.database.read(partial(catalogue.header_of, moved.digest))).epoch
+
+
+async def restore(scene, moved):
+    await moved.restore()
+    scene.operator = scene.running.caller("operator", "olga")
+    await scene.running.server.sequencer.writable()
+    for name in scene.committee.ids:
+        await scene.probe(name)
+    await scene.running.server.tending._learning.learn()
+
+
+async def recover(scene):
+    return await HeaderCopies(scene.running.server.database, scene.running.server._objects).recover()
+
+
+@pytest.mark.parametrize("erased", ["before", "after"])
+async def test_the_data_opens_whether_the_erasure_is_before_or_after_the_restore(
+    scene, moved, tmp_path, monkeypatch, erased
+):
+    monkeypatch.setattr(header_copies, "_LOOK_SECONDS", 0.05)
+    if erased == "before":
+        await _destroy(scene, 2)
+    await restore(scene, moved)
+    if erased == "after":
+        assert await recover(scene)
+        assert await stored_epoch(scene, moved) == 2
+        await _destroy(scene, 2)
+    states = {each.epoch: each.state for each in await scene.running.server.ceremonies.keys()}
+    assert states == {1: "retired", 2: "destroyed", 3: "active"}
+    async with asyncio.timeout(30):
+        while await stored_epoch(scene, moved) != 3:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    async with connect(scene) as client:
+        await client.data_pull("d", tmp_path / "pulled.kqs")
+        await client.decrypt(tmp_path / "pulled.kqs", tmp_path / "opened")
+    assert (tmp_path / "opened").read_text() == "x"
+
+
+async def test_a_damaged_copy_hides_no_good_one(scene, moved):
+    (moved.copies / "9").write_bytes(b"damaged")
+    await _destroy(scene, 2)
+    await restore(scene, moved)
+    assert await recover(scene)
+    assert await stored_epoch(scene, moved) == 3
+
+
+async def test_only_the_newest_copy_stays_and_a_removal_deletes_it(scene, moved):
+    await rotate(scene)
+    async with connect(scene) as client:
+        await client.data_rewrap("d")
+        assert [each.name for each in moved.copies.iterdir()] == ["4"]
+        await client.data_remove("d")
+    assert not moved.copies.exists()
+
+
+async def test_a_header_without_a_copy_is_not_entered(scene, moved, monkeypatch):
+    async def refuse(*_):
+        raise RefusedError(Reason.QUOTA, "the store is full")
+
+    await rotate(scene)
+    monkeypatch.setattr(HeaderCopies, "keep", refuse)
+    async with connect(scene) as client:
+        await fails(Reason.QUOTA, client.data_rewrap("d"))
+    assert await stored_epoch(scene, moved) == 3
