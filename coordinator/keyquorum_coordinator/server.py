@@ -50,6 +50,7 @@ from keyquorum_coordinator.api.services import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
+from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
@@ -100,6 +101,7 @@ from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.database import Database, make_engine
 from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
 from keyquorum_coordinator.storage.rosters import previous_roster
+from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.types import RosterInUse
 from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
@@ -469,7 +471,7 @@ class CoordinatorServer:
             keep_running(self.collateral.run),
             keep_running(self._sweep),
             keep_running(self._forget_headers),
-            keep_running(HeaderCopies(self.database, self._objects).run),
+            keep_running(HeaderCopies(self.database, self._objects).run, self._check_copy),
             keep_running(self.job_requests.retention.run),
             keep_running(self._measure),
             keep_running(self._look_ahead),
@@ -554,6 +556,16 @@ class CoordinatorServer:
                     _log.info("job.timed_out", job=job.job_id, state=str(job.state), attempts=job.attempts)
             except KeyquorumError as error:
                 _log.error("job.sweep_failed", reason=str(error.reason), message=error.message)
+
+    async def _check_copy(self, copy: DataSetHeader, epoch: int) -> None:
+        """Raise unless this header from the object store may replace one of ``epoch``."""
+        # With a stranger's header, the owner could no longer list its data sets, or push or remove this one.
+        await self.withdrawals.check_sealer(copy)
+        if not self.fanout.roster.cluster_id or (await self.ceremonies.key(copy.key_id, epoch)).state == "destroyed":
+            return
+        # After all consents, a notice or a cancellation can still save the epoch.
+        if not [each async for each in LostEpochs(self.fanout, self.changes).erased([(copy.key_id, epoch)])]:
+            raise StateError(Reason.EPOCH, "no quorum states that the data set's epoch is erased")
 
     async def _forget_headers(self) -> None:
         while True:

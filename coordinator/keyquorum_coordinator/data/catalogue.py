@@ -110,20 +110,20 @@ def _is_later(header: DataSetHeader, row: DataSetRow, replaces: bool) -> bool:
 
 
 def stranded(session: Session) -> list[tuple[str, int]]:
-    """Digest and epoch of the data sets whose epochs are erased."""
+    """Digest and epoch of the data sets whose epochs may be erased."""
     is_erased = cache(partial(kept_headers.may_be_erased, session=session))
     rows = session.execute(select(DataSetRow.digest, DataSetRow.key_id, DataSetRow.epoch))
     return [(digest, epoch) for digest, key_id, epoch in rows if is_erased(key_id, epoch)]
 
 
-def recover(digest: str, header: DataSetHeader, session: Session) -> None:
+def recover(digest: str, erased: int, header: DataSetHeader, session: Session) -> None:
     """Replace the header of an erased epoch by a later one. Raises ``STATE``, ``EPOCH`` and ``KEY_STATE``."""
     row = session.get(DataSetRow, digest)
     if row is None or header.digest != digest or not would_replace(header, False, session):
         raise StateError(Reason.STATE, "this is no later header of the data set")
-    # The object store can return a false or outdated copy, which must not replace a header that works.
-    if not kept_headers.may_be_erased(row.key_id, row.epoch, session):
-        raise StateError(Reason.STATE, "the data set's epoch still exists")
+    # The object store could delay a false copy until the owner has pushed a header that works.
+    if row.epoch != erased:
+        raise StateError(Reason.STATE, "the data set has another header now")
     row.epoch, row.header = header.epoch, header.encoded
 
 

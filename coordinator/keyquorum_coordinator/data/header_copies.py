@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -14,7 +15,7 @@ from keyquorum_coordinator.data import catalogue, kept_headers
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.datasets.header import MAX_HEADER, DataSetHeader
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["HeaderCopies"]
@@ -22,6 +23,8 @@ __all__ = ["HeaderCopies"]
 _LOOK_SECONDS: Final = 5.0
 _LOOKS_PER_RETRY: Final = 12
 _EPOCH: Final = re.compile(r"/([0-9]{1,19})\Z")
+_Check = Callable[[DataSetHeader, int], Awaitable[None]]
+"""Raises unless this copy may replace a header of that epoch."""
 
 _log = logger()
 
@@ -44,36 +47,45 @@ class HeaderCopies:
     async def remove(self, digest: str) -> None:
         await stored(self._objects.clear, f"headers/{digest}")
 
-    async def run(self) -> None:
+    async def run(self, check: _Check) -> None:
         """Call :meth:`recover` at the start, and after each erasure."""
         handled = Counter[str]()
         while True:
             await asyncio.sleep(_LOOK_SECONDS)
             try:
-                if (erasures := await self._database.read(kept_headers.erasures)) == handled or await self.recover():
+                erasures = await self._database.read(kept_headers.erasures)
+                if erasures == handled or await self.recover(check):
                     handled = erasures
                     continue
             except KeyquorumError as error:
                 _log.error("data.headers_not_recovered", reason=str(error.reason), message=error.message)
             await asyncio.sleep(_LOOK_SECONDS * _LOOKS_PER_RETRY)
 
-    async def recover(self) -> bool:
+    async def recover(self, check: _Check) -> bool:
         """Give each data set of an erased epoch its newest usable copy. Returns False if it is worth another try."""
-        stranded = await self._database.read(catalogue.stranded)
-        return all([await self._recover(digest, epoch) for digest, epoch in stranded])
+        is_final = True
+        for digest, epoch in await self._database.read(catalogue.stranded):
+            try:
+                is_final &= await self._recover(digest, epoch, check)
+            except UnavailableError as error:
+                _log.error("data.headers_not_recovered", reason=str(error.reason), message=error.message)
+                is_final = False
+        return is_final
 
-    async def _recover(self, digest: str, erased: int) -> bool:
+    async def _recover(self, digest: str, erased: int, check: _Check) -> bool:
         is_final = True
         for path in [path for epoch, path in await self._copies(digest) if epoch > erased]:
             try:
                 header = await asyncio.to_thread(
                     DataSetHeader.open, await stored(self._objects.get, path, 0, MAX_HEADER)
                 )
-                await self._database.write(partial(catalogue.recover, digest, header))
+                await check(header, erased)
+                await self._database.write(partial(catalogue.recover, digest, erased, header))
             except KeyquorumError as error:
                 _log.warning("data.header_unusable", object=path, reason=str(error.reason))
-                # A restored coordinator may not have learned the copy's epoch yet.
-                is_final &= error.reason not in (Reason.EPOCH, Reason.STORAGE)
+                # A restored coordinator may not have learned the copy's epoch yet, or the erasure is undecided.
+                if isinstance(error, UnavailableError) or error.reason in (Reason.EPOCH, Reason.NO_QUORUM):
+                    is_final = False
             else:
                 _log.info("data.header_recovered", data_set=digest, epoch=header.epoch)
                 return True

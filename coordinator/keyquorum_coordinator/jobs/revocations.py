@@ -45,6 +45,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type
 from keyquorum_core.datasets.deletion import Deletion
+from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.leaves.types import JobSubmitted
@@ -309,6 +310,14 @@ class Withdrawals:
             raise retired_error(steps[-1])
         if not steps and signer != owner:
             raise RefusedError(Reason.UNKNOWN_OWNER, "the signer is not this owner's heir", actual=signer.fingerprint)
+
+    async def check_sealer(self, header: DataSetHeader) -> None:
+        """Check that the header's signer was ever allowed to sign it. Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
+        owner, signer = header.description.owner_identity.fingerprint, header.signer.fingerprint
+        if signer == owner or await self.teams.is_of_member(header):
+            return
+        if all(each.heir_fingerprint != signer for each in await self.heirs.steps(owner, sure=True)):
+            raise RefusedError(Reason.UNKNOWN_OWNER, "a stranger has signed this header", actual=signer)
 
     async def check_deletion(self, order: bytes, kind: str, subject: str, peer: Peer, owner: PublicIdentity) -> None:
         """Check the signed order to delete something of this owner. Its heir can sign it too, and so can the identity

@@ -46,7 +46,8 @@ async def restore(scene, moved):
 
 
 async def recover(scene):
-    return await HeaderCopies(scene.running.server.database, scene.running.server._objects).recover()
+    server = scene.running.server
+    return await HeaderCopies(server.database, server._objects).recover(server._check_copy)
 
 
 @pytest.mark.parametrize("erased", ["before", "after"])
