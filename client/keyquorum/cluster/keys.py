@@ -18,8 +18,8 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
-from keyquorum_core.changes.real_epochs import ClaimedEpoch
-from keyquorum_core.changes.statement import MAX_ASKED, Statement, TopicState
+from keyquorum_core.changes.real_epochs import ClaimedEpoch, has_erased
+from keyquorum_core.changes.statement import MAX_ASKED, Statement
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -363,7 +363,7 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     else:
         is_newest = quorum_says(lambda each: each.keys.get(found.key_id) in ("", claimed.held))
     tag, key_tag = epoch_topic(found.key_id, found.epoch).tag, key_topic(found.key_id).tag
-    erased = quorum_says(lambda each: _has_erased(each.topic(tag)))
+    erased = quorum_says(lambda each: has_erased(each.topic(tag)))
     is_confirmed = entered or (imported and is_imported_as_newest(found, statements, profile.quorum))
     if is_newest and (erased or is_confirmed):
         profile.note_end(found.key_id, found.epoch if erased else found.epoch - 1, statements.roster)
@@ -426,13 +426,8 @@ async def unproven(connection: Connection, profile: Profile, records: Sequence[K
 def _require_not_erased(known: KeyRecord, statements: Statements) -> None:
     tag = epoch_topic(known.key_id, known.epoch).tag
     about = f"whether epoch {known.epoch} of key {known.key_id} is erased"
-    if statements.agreed(about, lambda each: _has_erased(each.topic(tag))) or known.state == "destroyed":
+    if statements.agreed(about, lambda each: has_erased(each.topic(tag))) or known.state == "destroyed":
         raise RefusedError(Reason.KEY_STATE, f"key {known.key_id} epoch {known.epoch} was destroyed")
-
-
-def _has_erased(state: TopicState) -> bool:
-    # A custodian that keeps an owner's notice from a lost log also keeps the seeds.
-    return state.decided_means == ERASED and (not state.kept or state.kept_means == ERASED)
 
 
 def _is_gone(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum) -> bool:

@@ -19,8 +19,9 @@ from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
-from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement, TopicState
+from keyquorum_core.changes.epochs import Span, epoch_topic, key_topic
+from keyquorum_core.changes.real_epochs import has_erased
+from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
@@ -75,7 +76,7 @@ class LostEpochs:
             question = Question(secrets.token_hex(16), topics=tuple(asked))
             statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
             for tag, where in asked.items():
-                stating = [name for name, each in statements.current.items() if _has_erased(each.topic(tag))]
+                stating = [name for name, each in statements.current.items() if has_erased(each.topic(tag))]
                 if self._fanout.quorum.is_qualified(stating):
                     yield where
 
@@ -114,11 +115,6 @@ class LostEpochs:
             "no reachable custodian has a valid copy of a decided certificate",
             expected=f"a certificate with digest {digest}",
         )
-
-
-def _has_erased(state: TopicState) -> bool:
-    # A custodian that keeps an owner's notice from a lost log also keeps the seeds.
-    return state.decided_means == ERASED and (not state.kept or state.kept_means == ERASED)
 
 
 def _read_lacking(data: bytes) -> frozenset[str]:

@@ -23,6 +23,8 @@ __all__ = ["HeaderCopies"]
 _LOOK_SECONDS: Final = 5.0
 _LOOKS_PER_RETRY: Final = 12
 _EPOCH: Final = re.compile(r"/([0-9]{1,19})\Z")
+_NOT_YET: Final = Reason.EPOCH, Reason.NO_QUORUM, Reason.UNKNOWN_OWNER
+"""A restored coordinator can still learn a copy's epoch and signer, and an erasure can still be decided."""
 _Check = Callable[[DataSetHeader, int], Awaitable[None]]
 """Raises unless this copy may replace a header of that epoch."""
 
@@ -83,8 +85,7 @@ class HeaderCopies:
                 await self._database.write(partial(catalogue.recover, digest, erased, header))
             except KeyquorumError as error:
                 _log.warning("data.header_unusable", object=path, reason=str(error.reason))
-                # A restored coordinator may not have learned the copy's epoch yet, or the erasure is undecided.
-                if isinstance(error, UnavailableError) or error.reason in (Reason.EPOCH, Reason.NO_QUORUM):
+                if isinstance(error, UnavailableError) or error.reason in _NOT_YET:
                     is_final = False
             else:
                 _log.info("data.header_recovered", data_set=digest, epoch=header.epoch)

@@ -9,11 +9,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.epochs import ERASED
+from keyquorum_core.changes.statement import Statement, TopicState
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["ClaimedEpoch", "same_committee"]
+__all__ = ["ClaimedEpoch", "has_erased", "same_committee"]
+
+
+def has_erased(state: TopicState) -> bool:
+    # A custodian that keeps an owner's notice from a lost log also keeps the seeds.
+    return state.decided_means == ERASED and (not state.kept or state.kept_means == ERASED)
 
 
 def same_committee(then: Roster, present: Roster) -> bool:
