@@ -11,13 +11,19 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_coordinator.storage.objects import open_objects, stored
+from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import UnavailableError
 from keyquorum_local.cluster import Cluster
+from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.integration.ledger.test_restored_data_sets import moved, older, restore, scene, stored_epoch
 from tests.support import forked
 from tests.support.cluster import Running, eventually, lay_out
 from tests.support.outside.programs import free_port, running
 from tests.support.software import write
+
+__all__ = ["moved", "older", "scene"]
 
 SECRET = "testsecret123testsecret123"
 KEY = base64.b64encode(SECRET.encode()).decode()
@@ -93,6 +99,22 @@ async def test_a_missing_object_differs_from_a_missing_bucket(scheme):
         with pytest.raises(OSError, match="the bucket is missing"):
             call()
     assert re.search("NoSuchBucket|ContainerNotFound", await failure(f"{scheme}://bukket/kq"))
+
+
+async def test_a_rewrapped_header_comes_back_from_the_bucket(scheme, scene, moved):
+    objects, header = open_objects(f"{scheme}://bucket/kq"), DataSetHeader.open((moved.copies / "3").read_bytes())
+    (moved.copies / "3").unlink()
+    await _destroy(scene, 2)
+    await restore(scene, moved)
+    copies = HeaderCopies(scene.running.server.database, objects)
+    objects.put(f"headers/{moved.digest}/2", b"earlier")
+    await copies.keep(header)
+    await copies.forget_before(header)
+    assert objects.paths("headers") == [f"headers/{moved.digest}/3"]
+    assert await copies.recover(scene.running.server._check_copy)
+    assert await stored_epoch(scene, moved) == 3
+    await copies.remove(moved.digest)
+    assert objects.paths("headers") == []
 
 
 async def test_errors_keep_their_cause(scheme, monkeypatch):
