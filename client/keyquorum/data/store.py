@@ -146,9 +146,9 @@ class Store:
             await require_not_erased(self._session, found)
             _LOG.warning(
                 "warning: this copy of %s is sealed to epoch %d of key %s, which is %s. A thief of that epoch's seeds"
-                " can read the upload. Move it with `keyquorum data rewrap`. For new data, run"
+                " can read the upload. Move the stored copy with `keyquorum data rewrap %s`. For new data, run"
                 " `keyquorum key export` again.",
-                *(header.description.name, header.epoch, header.key_id, state),
+                *(header.description.name, header.epoch, header.key_id, state, header.description.name),
             )
 
     async def announce(

@@ -23,7 +23,8 @@ from keyquorum_coordinator.storage.objects import ObjectStorage
 from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
 from keyquorum_runtime.blocks.layout import SAME_HOST, Layout
@@ -121,7 +122,19 @@ class DataStoreService(rpc.DataStoreServicer):
             await self._database.write(partial(catalogue.unname, other.digest))
 
     async def Get(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
-        return await self._database.read(partial(catalogue.find, peer_of(context).name, request.name))
+        try:
+            return await self._entry(request.name, context)
+        except StateError:
+            # After a restore, the owner's own file can be under an erased epoch. Its push then enters the copy.
+            with suppress(KeyquorumError):
+                copy = await self._copies.newest(request.name) if SHA256_HEX.fullmatch(request.name) else None
+                if copy is not None and copy.description.owner == peer_of(context).name:
+                    await self._withdrawals.check_sealer(copy)
+                    return pb.StoredDataSet(header=copy.encoded)
+            raise
+
+    async def _entry(self, name: str, context: Context) -> pb.StoredDataSet:
+        return await self._database.read(partial(catalogue.find, peer_of(context).name, name))
 
     async def List(self, request: pb.ListDataSetsRequest, context: Context) -> pb.ListDataSetsResponse:
         return await self._database.read(partial(catalogue.page, peer_of(context).name, request.after))
@@ -167,12 +180,12 @@ class DataStoreService(rpc.DataStoreServicer):
                 yield pb.BlockPiece(data=piece)
 
     async def Complete(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
-        header = await asyncio.to_thread(DataSetHeader.open, (await self.Get(request, context)).header)
+        header = await asyncio.to_thread(DataSetHeader.open, (await self._entry(request.name, context)).header)
         await self._withdrawals.check_owner(header.description.owner_identity)
         blocks = await self._own(header.digest, context)
         await blocks.check_complete(bytes.fromhex(header.description.body_sha256))
         await self._database.write(partial(catalogue.mark, header.digest, True))
-        return await self.Get(request, context)
+        return await self._entry(request.name, context)
 
     async def Remove(self, request: pb.DataSetName, context: Context) -> pb.RemoveDataSetResponse:
         blocks = await self._own(request.name, context)
@@ -194,7 +207,7 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def _writable(self, block: pb.BlockName, blocks: Blocks, context: Context) -> tuple[bool, bytes]:
         """Check that the caller may write this block. Returns whether its set is complete, and its list's digest."""
-        stored = await self.Get(pb.DataSetName(name=blocks.layout.data_set), context)
+        stored = await self._entry(blocks.layout.data_set, context)
         header = await asyncio.to_thread(DataSetHeader.open, stored.header)
         about = header.description
         await self._withdrawals.check_owner(about.owner_identity)

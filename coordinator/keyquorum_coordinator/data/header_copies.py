@@ -46,6 +46,11 @@ class HeaderCopies:
         if earlier := [path for epoch, path in await self._copies(header.digest) if epoch < header.epoch]:
             await stored(self._objects.delete, earlier)
 
+    async def newest(self, digest: str) -> DataSetHeader | None:
+        """The last copy of a data set's header. Its signer is NOT CHECKED. Raises as :meth:`DataSetHeader.open`."""
+        copies = await self._copies(digest)
+        return header if copies and (header := await self._read(copies[0][1])).digest == digest else None
+
     async def remove(self, digest: str) -> None:
         await stored(self._objects.clear, f"headers/{digest}")
 
@@ -78,9 +83,7 @@ class HeaderCopies:
         is_final = True
         for path in [path for epoch, path in await self._copies(digest) if epoch > erased]:
             try:
-                header = await asyncio.to_thread(
-                    DataSetHeader.open, await stored(self._objects.get, path, 0, MAX_HEADER)
-                )
+                header = await self._read(path)
                 await check(header, erased)
                 await self._database.write(partial(catalogue.recover, digest, erased, header))
             except KeyquorumError as error:
@@ -91,6 +94,9 @@ class HeaderCopies:
                 _log.info("data.header_recovered", data_set=digest, epoch=header.epoch)
                 return True
         return is_final
+
+    async def _read(self, path: str) -> DataSetHeader:
+        return await asyncio.to_thread(DataSetHeader.open, await stored(self._objects.get, path, 0, MAX_HEADER))
 
     async def _copies(self, digest: str) -> list[tuple[int, str]]:
         """Epoch and path, the newest first."""

@@ -73,6 +73,18 @@ async def test_the_data_opens_whether_the_erasure_is_before_or_after_the_restore
     assert (tmp_path / "opened").read_text() == "x"
 
 
+async def test_the_original_file_brings_back_a_data_set_that_the_backup_lacks(scene, moved, tmp_path):
+    await _destroy(scene, 2)
+    await restore(scene, moved)
+    await scene.running.server.database.write(partial(catalogue.forget, moved.digest))
+    async with connect(scene) as client:
+        assert not await client.data_sets()
+        assert (await client.data_push(tmp_path / "d.kqs")).epoch == 3
+        await client.data_pull("d", tmp_path / "pulled.kqs")
+        await client.decrypt(tmp_path / "pulled.kqs", tmp_path / "opened")
+    assert (tmp_path / "opened").read_text() == "x"
+
+
 async def test_a_damaged_copy_hides_no_good_one(scene, moved):
     (moved.copies / "9").write_bytes(b"damaged")
     await _destroy(scene, 2)
