@@ -561,10 +561,15 @@ class CoordinatorServer:
         """Raise unless this header from the object store may replace one of ``epoch``."""
         # With a stranger's header, the owner could no longer list its data sets, or push or remove this one.
         await self.withdrawals.check_sealer(copy)
-        if not self.fanout.roster.cluster_id or (await self.ceremonies.key(copy.key_id, epoch)).state == "destroyed":
+        if not self.fanout.roster.cluster_id:
             return
+        both = [(copy.key_id, each) for each in (epoch, copy.epoch)]
+        erased = {each async for _, each in LostEpochs(self.fanout, self.changes).erased(both)}
+        # The database can lack this erasure, and an earlier copy can still be good.
+        if copy.epoch in erased:
+            raise StateError(Reason.KEY_STATE, "the copy's epoch is erased")
         # After all consents, a notice or a cancellation can still save the epoch.
-        if not [each async for each in LostEpochs(self.fanout, self.changes).erased([(copy.key_id, epoch)])]:
+        if epoch not in erased and (await self.ceremonies.key(copy.key_id, epoch)).state != "destroyed":
             raise StateError(Reason.EPOCH, "no quorum states that the data set's epoch is erased")
 
     async def _forget_headers(self) -> None:

@@ -84,6 +84,8 @@ class DataStoreService(rpc.DataStoreServicer):
         # The copy goes first: an owner that sees the new header no longer has the old epoch kept.
         would_replace = partial(catalogue.would_replace, header, request.replaces)
         if is_copied := may_replace and await self._database.read(would_replace):
+            if header.signer == about.owner_identity:  # a quorum has confirmed any other signer
+                await self._withdrawals.check_signer(header.signer, sure=True)
             await self._copies.keep(header)
         entry = await self._database.write(partial(announce, may_replace=may_replace))
         if is_copied:
@@ -100,7 +102,7 @@ class DataStoreService(rpc.DataStoreServicer):
                 with suppress(RefusedError):
                     each.require_in_date(int(self._clock()))
                     each.require_data(header)
-                    await withdrawals.check_signer(header.signer)
+                    await withdrawals.check_signer(header.signer, sure=True)
                     return True
         with suppress(RefusedError):  # it may have become the heir
             await withdrawals.check_signer(about.owner_identity, header.signer)

@@ -73,7 +73,7 @@ class LostEpochs:
         """Those of the epochs whose erasure a quorum states as decided, and as not stopped by a lost notice."""
         for at in range(0, len(epochs), MAX_ASKED):
             asked = {epoch_topic(*where).tag: where for where in epochs[at : at + MAX_ASKED]}
-            question = Question(secrets.token_hex(16), topics=tuple(asked))
+            question = Question(secrets.token_hex(16), topics=tuple(sorted(asked)))
             statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
             for tag, where in asked.items():
                 stating = [name for name, each in statements.current.items() if has_erased(each.topic(tag))]

@@ -44,7 +44,7 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type
-from keyquorum_core.datasets.deletion import Deletion
+from keyquorum_core.datasets.deletion import DATA_SET, Deletion
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import peek_manifest
@@ -291,12 +291,14 @@ class Withdrawals:
         steps = await self.heirs.steps(owner.fingerprint)
         await self.check_standing(steps[-1].heir_fingerprint if steps else owner.fingerprint)
 
-    async def check_signer(self, owner: PublicIdentity, signer: PublicIdentity | None = None) -> None:
+    async def check_signer(
+        self, owner: PublicIdentity, signer: PublicIdentity | None = None, *, sure: bool = False
+    ) -> None:
         """Check that ``signer``, by default the owner, may change what this identity has. Raises ``REVOKED``,
-        ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
+        ``UNKNOWN_OWNER`` and ``NO_QUORUM``. With ``sure``, it also finds a transfer that a restored database lacks."""
         fingerprint = (signer or owner).fingerprint
         # Someone who has left could delete its heir's data while no quorum answers.
-        if await self.heirs.may_be_retired(fingerprint):
+        if sure or await self.heirs.may_be_retired(fingerprint):
             await self.heirs.steps(fingerprint, sure=True)
         await self.check_known_signer(owner, signer)
 
@@ -328,6 +330,12 @@ class Withdrawals:
             return
         cluster_id, now = self._roster.cluster_id, int(self._clock())
         signer = await asyncio.to_thread(Deletion.signer_of, order, cluster_id, kind, subject, now)
+        # A restored database can lack the transfer that has retired the signer.
+        try:
+            await self.heirs.steps(signer.fingerprint, sure=True)
+        except KeyquorumError as error:
+            if kind == DATA_SET or error.reason is not Reason.NO_QUORUM:
+                raise
         if peer.delegation is not None and signer.fingerprint == peer.delegation.fingerprint:
             peer.delegation.require_action(STORE)
             await self.check_signer(signer)  # the team's list can still name a retired key

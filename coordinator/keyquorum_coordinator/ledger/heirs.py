@@ -62,8 +62,9 @@ class Heirs:
     async def steps(self, fingerprint: str, *, sure: bool = False) -> list[Step]:
         """The transfers that lead from this identity to the one that acts for it now."""
         first = retired(fingerprint)
-        # After the first step, the owner's calls go to the custodians anyway.
-        return await follow_stated(walk_steps(fingerprint), lambda mark: self._means(mark, sure and mark == first))
+        # A restored database can lack the later transfers too.
+        means = partial(self._means, also_unseen=sure)
+        return await follow_stated(walk_steps(fingerprint), lambda mark: means(mark, sure and mark == first))
 
     async def may_be_retired(self, fingerprint: str) -> bool:
         """Whether someone claims that the waiting period of this identity's transfer is over."""
@@ -84,14 +85,14 @@ class Heirs:
         except RefusedError:
             return None
 
-    async def _means(self, topic: Topic, sure: bool) -> str:
+    async def _means(self, topic: Topic, sure: bool, *, also_unseen: bool = False) -> str:
         if not self._fanout.roster.cluster_id:
             return ""
         means, at = self._stated.get(topic, ("", -_FRESH_SECONDS))
         is_fresh = time.monotonic() - at < _FRESH_SECONDS
         if means and (is_fresh or topic.kind == retired("").kind):  # a decided retirement is final
             return means
-        if not sure and (is_fresh or topic not in await self._may_have_changed()):
+        if not sure and (is_fresh or not (also_unseen or topic in await self._may_have_changed())):
             return means
         question = Question(secrets.token_hex(16), (topic.tag,))
         try:

@@ -1,0 +1,119 @@
+"""A restored coordinator uses the copies of heirs and members, and lets no retired key destroy data."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.store import Store
+from keyquorum_coordinator.data import header_copies
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import Reason
+from tests.adversarial.auditors.test_missed_epochs import seal
+from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
+from tests.adversarial.callers.test_replaced_headers import announce
+from tests.adversarial.ceremonies.test_spared_epochs import DOWN
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
+from tests.adversarial.reports.test_false_stored_headers import bobs_profile, owners, with_bob
+from tests.adversarial.rosters.test_held_sealing_keys import rotate
+from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.integration.ledger.test_restored_data_sets import recover, restore, stored_epoch
+
+__all__ = ["older", "owners", "scene", "with_bob"]
+
+FOR_ALICE = 'acts_for = "alice"\n'
+
+
+@pytest.fixture(autouse=True)
+def without_timers(monkeypatch):
+    monkeypatch.setattr(header_copies, "_LOOK_SECONDS", 3600)
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+
+
+async def pushed(scene, folder):
+    """The data set ``d`` has epoch 2, also in the backup. The newest epoch is 3."""
+    await rotate(scene)
+    async with connect(scene) as alice:
+        digest = (await alice.data_push(seal(scene, await alice.key_export("key-1"), folder))).digest
+    backup = SimpleNamespace(restore=backed_up(scene), digest=digest)
+    await rotate(scene)
+    return backup
+
+
+async def opened(connecting, folder):
+    async with connecting as client:
+        await client.data_pull("d", folder / "pulled.kqs")
+        await client.decrypt(folder / "pulled.kqs", folder / "opened")
+    return (folder / "opened").read_text()
+
+
+async def test_a_members_copy_counts_although_the_backup_lacks_the_team(scene, tmp_path):
+    backup = await pushed(scene, tmp_path)
+    async with connect(scene) as alice, bobs_profile(scene, FOR_ALICE) as bob:
+        await alice.team_add("bob", until="1d", actions=["store", "decrypt", "encrypt"])
+        await bob.data_rewrap("d")
+        await alice.team_remove("bob")
+    await _destroy(scene, 2)
+    await restore(scene, backup)
+    assert await recover(scene)
+    assert await opened(connect(scene), tmp_path) == "x"
+
+
+@pytest.mark.parametrize("transfers", [1, 2])
+async def test_an_heirs_copy_counts_although_the_backup_lacks_the_transfer(scene, owners, tmp_path, transfers):
+    backup, last = await pushed(scene, tmp_path), owners.alice
+    if transfers == 2:
+        await owners.transfer(owners.alice, last := owners.new("carl"))
+    async with bobs_profile(scene) as bob:
+        await owners.transfer(last, await bob._session.unlocked("owner"))
+    async with bobs_profile(scene, FOR_ALICE) as bob:
+        await bob.data_rewrap("d")
+    await _destroy(scene, 2)
+    await restore(scene, backup)
+    assert await recover(scene)
+    assert await opened(bobs_profile(scene, FOR_ALICE), tmp_path) == "x"
+
+
+@pytest.mark.parametrize("harm", ["replace", "remove"])
+async def test_a_key_that_was_retired_after_the_backup_destroys_nothing(scene, owners, tmp_path, harm):
+    backup, real = await pushed(scene, tmp_path), read_sealed(tmp_path / "d.kqs")
+    async with connect(scene) as alice:
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), owners.alice.identity)
+    await owners.transfer(owners.alice, owners.new("carl"))
+    await restore(scene, backup)
+    async with connect(scene) as alice:
+        call = announce(alice, false) if harm == "replace" else Store(alice._session).remove(real, 0)
+        await fails(Reason.UNKNOWN_OWNER, call)
+    assert await stored_epoch(scene, backup) == 2
+
+
+async def test_a_copy_of_an_erased_epoch_hides_no_good_one(scene, tmp_path, monkeypatch):
+    backup = await pushed(scene, tmp_path)
+    async with connect(scene) as alice:
+        await alice.data_rewrap("d")
+        await alice.data_pull("d", tmp_path / "3.kqs")
+        await rotate(scene)
+        await alice.data_rewrap("d")
+    await restore(scene, backup)
+    async with connect(scene) as alice:
+        await alice.data_push(tmp_path / "3.kqs")
+    await rotate(scene)
+    await _destroy(scene, 2)
+    await restore(scene, backup)
+    # A liar withholds its receipt, so epoch 4 is not marked as destroyed.
+    monkeypatch.setattr("keyquorum_coordinator.ceremonies.destroy.Destroying._finish", AsyncMock(side_effect=DOWN))
+    await refusal(_destroy(scene, 4))
+    assert await recover(scene)
+    assert await stored_epoch(scene, backup) == 3
+
+
+async def test_several_missed_erasures_are_learned(scene):
+    for _ in range(3):
+        await rotate(scene)
+    backup = SimpleNamespace(restore=backed_up(scene))
+    await rotate(scene)
+    for epoch in (3, 4):  # a question needs their tags in another order than the list of keys has
+        await _destroy(scene, epoch)
+    await restore(scene, backup)
+    assert {each.epoch for each in await scene.running.server.ceremonies.keys() if each.state == "destroyed"} == {3, 4}
