@@ -96,7 +96,8 @@ class Heirs:
             return means
         question = Question(secrets.token_hex(16), (topic.tag,))
         try:
-            statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+            answer = await self._changes.ask(question, urgent=True)
+            statements = await asyncio.to_thread(self._changes.verified, question, answer)
             means = statements.decided(topic).means
         except KeyquorumError as error:
             if error.reason is not Reason.NO_QUORUM or (sure and not means):
