@@ -29,6 +29,7 @@ TELLING = [
     WITNESSED.then("continue + replace a"),
     THREE.then("replace a, replace b"),
     THREE.then("restore a, replace b"),
+    THREE.then("renew a, replace b"),
     WITNESSED.then("remove a, return a"),
     WITNESSED.then("replace a, replace b"),
     WITNESSED.then("continue, remove a"),
@@ -38,12 +39,16 @@ TELLING = [
     OLDER_FIVE.then("witness, add"),
     FIVE.then("remove a, remove b"),
     FIVE.then("replace a, add"),
+    THREE.then("add, replace a, add"),
+    WITNESSED.then("replace a, remove a', return a"),
 ]
 """Chains in which a check is needed. A new check gets its chain here."""
 
 OTHER_CHECKS = {
     "new_log.accepted": "a test below; the search lets admins approve every continuation",
     "only_adds": "a test below; a late custodian has the same history as the others, but a replaced roster",
+    "voters.roster.log_key": "a test below; witnesses would decide changes in a log that has ended",
+    "voters.roster.version": "a test below; a removed custodian would decide further rosters",
     "_present.introduce": "a reset disk keeps its keys: ASK_CUSTODIANS and ASK_WITNESSES in test_ledger_model.py",
     "not served_before": "a newcomer with an old roster would skip the check above: test_roster_decisions.py",
     "_present.trust.decides": "a roster that only its predecessor's voters have cosigned would count as decided",
@@ -125,6 +130,17 @@ def test_no_custodian_goes_on_serving_under_a_replaced_committee(rules, first):
     (check,) = (each for each in checks() if "only_adds" in each)
     assert not list(serving_late(rules, first))
     assert any(serving_late(Rules(without=check), first))
+
+
+@pytest.mark.parametrize(
+    ("part", "steps"), [("voters.roster.log_key", "continue"), ("voters.roster.version", "remove a, operators")]
+)
+def test_a_custodian_decides_nothing_after_its_log_or_its_vote_has_ended(rules, part, steps):
+    (check,) = (each for each in checks() if part in each)
+    last = WITNESSED.then(steps)
+    shown = Shown(last, tuple((each, leaf_of(last) + 2) for each in last.everyone), fresh=-1, stopped=0)
+    view = WITNESSED.custodians[0], Memory(WITNESSED, decided=2), shown
+    assert rules.run(*view).decided == leaf_of(last.chain[1]) + 1 < Rules(without=check).run(*view).decided
 
 
 def test_a_custodian_that_has_missed_all_voters_of_a_roster_needs_a_further_one(rules):

@@ -147,10 +147,12 @@ class Decisions:
 
     def _counted(self, voters: Voters) -> set[str]:
         """Those whose cosignatures decide the leaves between their roster's and the next."""
+        remaining = self._remaining(voters)
         # It has left and returned. Meanwhile, all custodians could decide otherwise than the witnesses.
-        if self._me not in voters.custodians:  # check
+        # Its id is not enough, because a replacement could have had it.
+        if self._me not in remaining:  # check
             return set()
-        return set() if self._is_over(voters) else self._remaining(voters)
+        return set() if self._is_over(voters) else remaining
 
     def warnings(self) -> list[str]:
         found = self._new_log.warnings()
@@ -233,6 +235,10 @@ class Decisions:
             # The old witnesses could have decided another history with the custodians that left.
             elif same_log and (before.trust.decides(remaining) or (before.trust.independent and not is_blank)):  # check
                 self._waits = f"it needs, with their keys of version {before.roster.version}, {before.trust.deciders()}"
+                return False
+            # The voters that an outdated roster lacks have not left. They could have decided another history.
+            elif before.roster.version > self._roster.version:  # check
+                self._waits = f"this custodian must install roster {leaf.means}, because it lacks its voters' keys"
                 return False
             needed |= staying
             must_ask = must_ask or self._must_ask(before, staying, same_log=same_log, is_blank=is_blank)
