@@ -47,6 +47,14 @@ DEFENCES = {
     "only a later time ends a time": (
         "unlisted_grants", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False", "grant later, continue, sign"
     ),
+    "a lost first push ends older grants": (
+        "unlisted_grants", UNDONE, Rights.require_grant, "restricting(topic)", "restricting(topic)[:1]",
+        "push another, continue, push",
+    ),
+    "a lost second push ends them for good": (
+        "unlisted_grants", UNDONE, Rights.require_grant, "has(replaced(", "newest(replaced(",
+        "push, push another, continue, push",
+    ),
     "a lost revocation stops a withheld list": (
         "services", UNDONE, Rights.require_service, "each.means != lists[0].means", "False", "withdraw, continue, sign"
     ),
@@ -104,6 +112,11 @@ def test_no_story_breaks_a_promise(families, family):
     search.sample(ONCE, 20)
     search.sample(TWICE, 25)
     assert search.valid == set(families[family].acts)
+
+
+@pytest.mark.parametrize("before", ["", "push, ", "a custodian's list, "])
+def test_only_marks_outlast_a_push_of_the_older_digest(families, before):
+    Search(families["unlisted_grants"]).run(f"{before}push another, continue, push")
 
 
 @longer

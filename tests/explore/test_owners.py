@@ -6,6 +6,7 @@ When a defence is removed, the search must find a fault. ``make explore`` tries 
 from __future__ import annotations
 
 import os
+from collections import Counter
 from contextlib import closing
 
 import pytest
@@ -19,7 +20,7 @@ from keyquorum_custodian.trust.control import Control
 from tests.explore.epochs.defences import Defence
 from tests.explore.owners import names
 from tests.explore.owners.cluster import stand_in
-from tests.explore.owners.search import KINDS, Broken, search
+from tests.explore.owners.search import KINDS, Broken, Story, search
 
 DEFENCES = {
     # Each has a seed that finds the fault, and the edit with its story. If the moves change, the search goes on from
@@ -92,6 +93,24 @@ def test_no_story_breaks_a_promise(kind):
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_longer_story_breaks_a_promise(kind, first):
     search(kind, range(first, first + 100), length=30)
+
+
+async def test_an_heir_creates_a_service_before_it_updates_a_disputed_one():
+    # The name passes to bob, who creates the service, and then to carol. She revokes it only under her own identity.
+    inherited = [("transfer", 13), ("create", 0), ("transfer", 19), ("withdraw", 4)]
+    # A second chain reaches carol. Her client cannot tell which chain came first.
+    disputed = [("transfer", 7), ("update", 1)]
+    await (story := Story(Counter())).play([*inherited, *disputed])
+    assert "fails: you have no service" in story.told[-1]
+    assert [each.counts for each in story.rights] == [True]
+
+    await (story := Story(Counter())).play([*inherited, *disputed, ("create", 2), ("update", 3)])
+    assert [each.counts for each in story.rights] == [False, False, True]
+
+    # With one chain, the update works at once.
+    await (story := Story(Counter())).play([*inherited, ("update", 3)])
+    assert not story.can_dispute("bob")
+    assert [each.counts for each in story.rights] == [False, True]
 
 
 @pytest.mark.parametrize(

@@ -47,11 +47,15 @@ Sign = Callable[[Callable, int], bytes]
 
 
 class Act(NamedTuple):
-    """``restricts`` and ``lifts`` name requests, with spaces between them."""
+    """``restricts`` and ``lifts`` name requests, with spaces between them.
+
+    With ``by_digest``, the act sets no mark in a log whose topic has no other act. Its restriction is then not for
+    good: the older digest comes back with the owner's next change (docs/spec/changes.md)."""
 
     sign: Sign
     restricts: str = ""
     lifts: str = ""
+    by_digest: bool = False
 
 
 class Family(NamedTuple):
@@ -171,7 +175,7 @@ def _unlisted_grants() -> Family:
     revoked = revocation_lists.RevocationList("ch-1", NOW, (f"alice/{'00' * 16}",))
     acts = {
         "push": Act(_data("d1")),
-        "push another": Act(_data("d2"), "early late"),
+        "push another": Act(_data("d2"), "early late", by_digest=True),
         "grant": Act(_data("d1", "01"), "early"),
         "grant later": Act(_data("d1", "02", issued_at=NOW + 5000), "early late"),
         "a custodian's list": Act(

@@ -123,8 +123,8 @@ class _Walk:
         self.log: list[Entry] = []
         self.earlier: list[list[Entry]] = []
         """The valid changes of each earlier log."""
-        self.owed: list[tuple[str, Entry, int]] = []
-        """Each request that a lost change restricts, with that change and the time of the approval."""
+        self.owed: list[tuple[str, Entry, int, bool]] = []
+        """Each request that a lost change restricts, with that change, the approval's time, and if it is for good."""
         self.told: list[str] = []
 
     def run(self, story: str) -> None:
@@ -156,7 +156,10 @@ class _Walk:
         restricted, valid = {}, [each for each in self.log if self.index(each) is not None]
         for entry in valid:
             act = self.family.acts[entry.act]
-            restricted |= dict.fromkeys(act.restricts.split(), entry) | dict.fromkeys(act.lifts.split())
+            is_alone = all(each.act == entry.act for each in valid if each.named.topic == entry.named.topic)
+            lasting = [] if act.by_digest and is_alone else self.family.for_good.split()
+            restricted |= {(name, name in lasting): entry for name in act.restricts.split()}
+            restricted |= {(name, name in lasting): None for name in act.lifts.split()}
         order = self.choose(
             [each for size in range(min(len(self.log), 4) + 1) for each in permutations(self.log, size)]
         )
@@ -164,7 +167,9 @@ class _Walk:
         self.told.append(f"continue with {[each.act for each in order]}")
         self.custodian.follow(self.contents, self.now)
         self.earlier.append(valid)
-        self.owed += [(name, each, self.now) for name, each in restricted.items() if each and self.index(each) is None]
+        for (name, for_good), entry in restricted.items():
+            if entry and self.index(entry) is None:
+                self.owed.append((name, entry, self.now, for_good))
         self.check()  # a custodian can serve before the new log is decided
         self.decide()
 
@@ -223,7 +228,7 @@ class _Walk:
         refused, by_twin = self.verdicts()
         self.require(HIDDEN, by_twin - refused)
         self.owed = [each for each in self.owed if not self.is_settled(*each)]
-        self.require(UNDONE, {name for name, _, _ in self.owed} - refused)
+        self.require(UNDONE, {name for name, *_ in self.owed} - refused)
         newest = {each.named.topic.tag: each for each in self.log if self.index(each) is not None}
         for tag, entry in newest.items():
             act, digest = self.family.acts[entry.act], entry.named.digest
@@ -232,7 +237,7 @@ class _Walk:
                 why_not = agreement._why_not(self.custodian.states(tag, digest), digest, restricts=not act.lifts)
                 self.require(FALSE, not why_not and untrue)
 
-    def is_settled(self, request: str, lost: Entry, approved_at: int) -> bool:
+    def is_settled(self, request: str, lost: Entry, approved_at: int, for_good: bool) -> bool:
         """Whether the log has decided the lost change, or one that its signer made in the knowledge of the loss."""
         size = self.custodian.changes.decided_size
         decided = [each for each in self.log if (index := self.index(each)) is not None and index < size]
@@ -242,7 +247,7 @@ class _Walk:
         # Operators can revoke someone else without knowing of the loss.
         if lost.named.topic.kind == "revocations":
             later = (each for each in later if identity(request).public.fingerprint in _subjects(each))
-        return request not in self.family.for_good.split() and any(later)
+        return not for_good and any(later)
 
     def repeat(self) -> None:
         """The signers repeat each log that has lost a change. Operators sign until their version is the highest."""

@@ -87,6 +87,8 @@ class Story:
         self.robbed, self.teams = set(), set()
         self.holders = set()
         """The identities that had the name when they retired."""
+        self.withdrawn = set()
+        """The identities under which a changed client has revoked the service's name."""
 
     async def play(self, steps) -> None:
         with closing(self.cluster.at.disk):
@@ -118,6 +120,15 @@ class Story:
 
     def is_inherited(self, who: str) -> bool:
         return who == self.controller or (who in self.holders and self.chain(who)[-1] == self.controller)
+
+    def can_dispute(self, signer: str) -> set[str]:
+        """Who can dispute a name of this identity at its heir's client (docs/spec/transfer.md)."""
+        chains = [self.chain(who) for who in self.heirs if OWN_NAMES[who] == NAME]
+        holders = {who for chain in chains if chain[-1] == self.controller for who in chain}
+        others = {who for who in holders if signer not in self.chain(who)}
+        if others.issubset(self.chain(signer)):
+            return {who for who in others if OWN_NAMES[who] == NAME}
+        return others
 
     def require(self, holds: bool, promise: str, detail: object = "") -> None:
         if not holds:
@@ -272,14 +283,18 @@ class Story:
 
     async def update(self) -> None:
         new = self.new_service(self.controller, self.cluster.now)
-        await self.command(lambda client: client.update(new), bool, new=new, may_fail=self.no_service)
+        # An update follows no disputed version, even if the gate serves it (docs/spec/changes.md).
+        undisputed = [each for each in self.rights if self.withdrawn.isdisjoint(self.can_dispute(each.signer))]
+        await self.command(lambda client: client.update(new), bool, new=new, may_fail=self.no_service(undisputed))
 
     async def revoke_name(self) -> None:
-        await self.command(lambda client: client.service_revoke(SERVICE.name), bool, may_fail=self.no_service)
+        await self.command(
+            lambda client: client.service_revoke(SERVICE.name), bool, may_fail=self.no_service(self.rights)
+        )
 
-    @property
-    def no_service(self) -> list[Reason]:
-        return [] if any(each.counts and each.manifest.service.listed for each in self.rights) else [Reason.NOT_FOUND]
+    @staticmethod
+    def no_service(rights: list[Right]) -> list[Reason]:
+        return [] if any(each.counts and each.manifest.service.listed for each in rights) else [Reason.NOT_FOUND]
 
     async def team(self) -> None:
         if self.controller not in self.teams:
@@ -345,7 +360,8 @@ class Story:
     async def withdraw(self) -> None:
         (under, who), date = self.parties(), min(self.a_date(), MAX_INTEGER - PATIENCE)
         self.tell(who, "under", under, "at", date)
-        self.cluster.sign(who, Withdrawal(owner=NAME, identity=public(under), service=SERVICE.name), date)
+        if self.cluster.sign(who, Withdrawal(owner=NAME, identity=public(under), service=SERVICE.name), date):
+            self.withdrawn.add(under)
 
     async def member_signs(self) -> None:
         under, _ = self.parties()
