@@ -82,10 +82,10 @@ class DataStoreService(rpc.DataStoreServicer):
             catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces, unfinished=UNFINISHED
         )
         # The copy goes first: an owner that sees the new header no longer has the old epoch kept.
-        would_replace = partial(catalogue.would_replace, header, request.replaces)
+        lost = await self._lost(header.digest, context)
+        would_replace = partial(catalogue.would_replace, header, request.replaces, lost=lost)
         if is_copied := may_replace and await self._database.read(would_replace):
-            if header.signer == about.owner_identity:  # a quorum has confirmed any other signer
-                await self._withdrawals.check_signer(header.signer, sure=True)
+            await self._withdrawals.check_signer(header.signer, sure=True)  # an heir can have retired too
             await self._copies.keep(header)
         entry = await self._database.write(partial(announce, may_replace=may_replace))
         if is_copied:
@@ -128,12 +128,23 @@ class DataStoreService(rpc.DataStoreServicer):
             return await self._entry(request.name, context)
         except StateError:
             # After a restore, the owner's own file can be under an erased epoch. Its push then enters the copy.
-            with suppress(KeyquorumError):
-                copy = await self._copies.newest(request.name) if SHA256_HEX.fullmatch(request.name) else None
-                if copy is not None and copy.description.owner == peer_of(context).name:
-                    await self._withdrawals.check_sealer(copy)
-                    return pb.StoredDataSet(header=copy.encoded)
-            raise
+            if (lost := await self._lost(request.name, context)) is None:
+                raise
+            return pb.StoredDataSet(header=lost.encoded)
+
+    async def _lost(self, digest: str, context: Context) -> DataSetHeader | None:
+        """The newest copy of a header of the caller, if the database lacks its data set."""
+        if not SHA256_HEX.fullmatch(digest):
+            return None
+        with suppress(StateError):
+            await self._entry(digest, context)
+            return None
+        with suppress(KeyquorumError):
+            copy = await self._copies.newest(digest)
+            if copy is not None and copy.description.owner == peer_of(context).name:
+                await self._withdrawals.check_sealer(copy)
+                return copy
+        return None
 
     async def _entry(self, name: str, context: Context) -> pb.StoredDataSet:
         return await self._database.read(partial(catalogue.find, peer_of(context).name, name))
@@ -190,8 +201,9 @@ class DataStoreService(rpc.DataStoreServicer):
         return await self._entry(request.name, context)
 
     async def Remove(self, request: pb.DataSetName, context: Context) -> pb.RemoveDataSetResponse:
-        blocks = await self._own(request.name, context)
-        header = await self._header(peer_of(context).name, blocks.layout.data_set)
+        lost = await self._lost(request.name, context)
+        blocks = await self._own(request.name, context, lost)
+        header = lost or await self._header(peer_of(context).name, blocks.layout.data_set)
         about = header.description
         await self._withdrawals.check_deletion(
             request.deletion, DATA_SET, header.digest, peer_of(context), about.owner_identity
@@ -219,19 +231,25 @@ class DataStoreService(rpc.DataStoreServicer):
             await blocks.require_listed(block.index, block.digest, root)
         return stored.complete, root
 
-    async def _own(self, name: str, context: Context) -> Blocks:
+    async def _own(self, name: str, context: Context, lost: DataSetHeader | None = None) -> Blocks:
         peer = peer_of(context)
         if peer.role != "owner":
             raise RefusedError(Reason.ROLE, "only its owner may write a data set", expected="owner", actual=peer.role)
         if peer.delegation is not None:
             peer.delegation.require_action(STORE)
-        return await self._blocks(peer.name, name, context)
+        return await self._blocks(peer.name, name, context, lost)
 
-    async def _blocks(self, owner: str | None, name: str, context: Context) -> Blocks:
+    async def _blocks(
+        self, owner: str | None, name: str, context: Context, lost: DataSetHeader | None = None
+    ) -> Blocks:
         """The only way to a data set's blocks, so that no call can forget a delegate's limits."""
-        layout = await self._database.read(partial(catalogue.layout_of, owner, name))
+        if lost is None:
+            layout = await self._database.read(partial(catalogue.layout_of, owner, name))
+        else:
+            layout = Layout(lost.digest, lost.description.body_size, lost.description.block_hash)
         if (delegation := peer_of(context).delegation) is not None:
-            delegation.require_data(await self._database.read(partial(catalogue.header_of, layout.data_set)))
+            header = await self._database.read(partial(catalogue.header_of, layout.data_set)) if lost is None else lost
+            delegation.require_data(header)
         return Blocks(self._objects, layout)
 
     async def _readable(self, block: pb.BlockName, context: Context) -> Blocks:

@@ -95,9 +95,13 @@ def announce(
     return _message(row)
 
 
-def would_replace(header: DataSetHeader, replaces: bool, session: Session) -> bool:
-    """Whether :func:`announce` would put this header in place of another. Raises ``EPOCH`` and ``KEY_STATE``."""
+def would_replace(header: DataSetHeader, replaces: bool, session: Session, lost: DataSetHeader | None = None) -> bool:
+    """Whether :func:`announce` would put this header in place of another. Raises ``EPOCH`` and ``KEY_STATE``.
+
+    ``lost`` is the object store's copy, if the database lacks the data set."""
     row = session.get(DataSetRow, header.digest)
+    if row is None and lost is not None:
+        row = DataSetRow(key_id=lost.key_id, epoch=lost.epoch, header=lost.encoded)
     if row is None or row.key_id != header.key_id or row.header == header.encoded:
         return False
     if is_later := _is_later(header, row, replaces):
