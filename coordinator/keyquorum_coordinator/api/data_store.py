@@ -81,8 +81,10 @@ class DataStoreService(rpc.DataStoreServicer):
         announce = partial(
             catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces, unfinished=UNFINISHED
         )
-        # The copy goes first: an owner that sees the new header no longer has the old epoch kept.
         lost = await self._lost(header.digest, context)
+        if lost is not None and not may_replace and lost.encoded != header.encoded:  # its entry would hide the copy
+            raise catalogue.may_not_replace(header)
+        # The copy goes first: an owner that sees the new header no longer has the old epoch kept.
         would_replace = partial(catalogue.would_replace, header, request.replaces, lost=lost)
         if is_copied := may_replace and await self._database.read(would_replace):
             await self._withdrawals.check_signer(header.signer, sure=True)  # an heir can have retired too

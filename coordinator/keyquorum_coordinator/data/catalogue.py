@@ -25,6 +25,7 @@ __all__ = [
     "header_of",
     "layout_of",
     "mark",
+    "may_not_replace",
     "named",
     "needs_epoch",
     "page",
@@ -71,12 +72,7 @@ def announce(
         return _message(row)
     # With a TLS key of the team, a former member could overwrite the only copy of the data's key.
     if row is not None and not may_replace and row.header != header.encoded:
-        raise RefusedError(
-            Reason.DELEGATION,
-            f"the signer of this header may no longer change {about.name}",
-            actual=header.signer.fingerprint,
-            next_step=f"To move the stored data set to the newest epoch, run `keyquorum data rewrap {about.name}`.",
-        )
+        raise may_not_replace(header)
     _check_epoch(session, header)
     if row is None:
         _check_quota(session, about.owner, about.body_size, quota)
@@ -93,6 +89,16 @@ def announce(
     row.key_id, row.epoch, row.header = header.key_id, header.epoch, header.encoded
     session.add(row)
     return _message(row)
+
+
+def may_not_replace(header: DataSetHeader) -> RefusedError:
+    name = header.description.name
+    return RefusedError(
+        Reason.DELEGATION,
+        f"the signer of this header may no longer change {name}",
+        actual=header.signer.fingerprint,
+        next_step=f"To move the stored data set to the newest epoch, run `keyquorum data rewrap {name}`.",
+    )
 
 
 def would_replace(header: DataSetHeader, replaces: bool, session: Session, lost: DataSetHeader | None = None) -> bool:

@@ -102,6 +102,8 @@ class Heirs:
         except KeyquorumError as error:
             if error.reason is not Reason.NO_QUORUM or (sure and not means):
                 raise
+        if not means and topic.kind == retired("").kind:  # another call can have learned of it meanwhile
+            means, _ = self._stated.get(topic, ("", 0.0))
         if len(self._stated) >= _MOST_KEPT:
             self._stated.clear()
         self._stated[topic] = means, time.monotonic()

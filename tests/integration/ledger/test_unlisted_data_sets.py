@@ -14,7 +14,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_protos.v1.data_store_pb2 import DataSetName
 from tests.adversarial.callers.test_replaced_headers import announce
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
-from tests.adversarial.reports.test_false_stored_headers import owners, with_bob
+from tests.adversarial.reports.test_false_stored_headers import bobs_profile, owners, with_bob
 from tests.adversarial.rosters.test_held_sealing_keys import rotate
 from tests.integration.ledger.test_restored_data_sets import moved, restore, stored_epoch
 from tests.integration.ledger.test_restored_heirs import pushed, without_timers
@@ -52,6 +52,16 @@ async def test_a_rewrap_moves_the_copy_of_a_data_set_that_the_database_lacks(sce
     async with connect(scene) as alice:
         assert (await alice.data_rewrap(lost.digest)).epoch == 4
     assert [each.name for each in lost.copies.iterdir()] == ["4"]
+
+
+async def test_a_former_member_hides_no_copy(scene, lost, tmp_path):
+    async with connect(scene) as alice, bobs_profile(scene) as bob:
+        await alice.team_add("bob", until="1d", actions=["store"])
+        about, signer = read_sealed(tmp_path / "d.kqs").description, (await bob._session.unlocked("owner")).identity
+        false = make_header(about, bytes(32), await alice.key_export("key-1"), signer)
+        await alice.team_remove("bob")
+        await fails(Reason.DELEGATION, announce(alice, false))
+        assert not await alice.data_sets()
 
 
 async def test_a_retired_heir_replaces_no_header_while_no_quorum_answers(scene, owners, tmp_path, monkeypatch):
