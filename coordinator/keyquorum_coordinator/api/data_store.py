@@ -82,8 +82,19 @@ class DataStoreService(rpc.DataStoreServicer):
             catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces, unfinished=UNFINISHED
         )
         lost = await self._lost(header.digest, context)
-        if lost is not None and not may_replace and lost.encoded != header.encoded:  # its entry would hide the copy
-            raise catalogue.may_not_replace(header)
+        if lost is not None and lost.encoded != header.encoded:  # its entry would hide the copy
+            if not may_replace:
+                raise catalogue.may_not_replace(header)
+            # A member could enter it under a key within its limits, and then remove it.
+            if lost.key_id != header.key_id:
+                raise StateError(
+                    Reason.EXISTS,
+                    f"the object store has {about.name} under another key",
+                    expected=lost.key_id,
+                    actual=header.key_id,
+                    next_step=f"To replace it, first run `keyquorum data remove --force {header.digest}`.",
+                )
+            await self._withdrawals.check_signer(header.signer, sure=True)
         # The copy goes first: an owner that sees the new header no longer has the old epoch kept.
         would_replace = partial(catalogue.would_replace, header, request.replaces, lost=lost)
         if is_copied := may_replace and await self._database.read(would_replace):
@@ -141,11 +152,14 @@ class DataStoreService(rpc.DataStoreServicer):
         with suppress(StateError):
             await self._entry(digest, context)
             return None
-        with suppress(KeyquorumError):
+        try:
             copy = await self._copies.newest(digest)
             if copy is not None and copy.description.owner == peer_of(context).name:
                 await self._withdrawals.check_sealer(copy)
                 return copy
+        except KeyquorumError as error:
+            if isinstance(error, UnavailableError):  # there may be a good copy
+                raise
         return None
 
     async def _entry(self, name: str, context: Context) -> pb.StoredDataSet:
