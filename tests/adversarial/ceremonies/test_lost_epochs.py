@@ -104,6 +104,8 @@ async def test_one_custodian_neither_hides_nor_invents_a_lost_epoch(scene, monke
 
 
 async def test_an_idle_coordinator_asks_seldom_and_gets_no_list_twice(scene, monkeypatch):
+    for name in scene.committee.ids:  # it also asks about a new key, until custodians have listed it
+        await scene.probe(name)
     tending, read = scene.running.server.tending, Mock(wraps=lost_epochs._read_lacking)
     ask = Mock(wraps=scene.running.server.changes.ask)
     await tending.look()
