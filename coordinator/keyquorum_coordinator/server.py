@@ -563,13 +563,13 @@ class CoordinatorServer:
         await self.withdrawals.check_sealer(copy)
         if not self.fanout.roster.cluster_id:
             return
-        both = [(copy.key_id, each) for each in (epoch, copy.epoch)]
-        erased = {each async for _, each in LostEpochs(self.fanout, self.changes).erased(both)}
+        is_erased = LostEpochs(self.fanout, self.changes).is_erased
         # The database can lack this erasure, and an earlier copy can still be good.
-        if copy.epoch in erased:
+        if await is_erased(copy.key_id, copy.epoch):
             raise StateError(Reason.KEY_STATE, "the copy's epoch is erased")
         # After all consents, a notice or a cancellation can still save the epoch.
-        if epoch not in erased and (await self.ceremonies.key(copy.key_id, epoch)).state != "destroyed":
+        known = await self.ceremonies.key(copy.key_id, epoch)
+        if known.state != "destroyed" and not await is_erased(copy.key_id, epoch):
             raise StateError(Reason.EPOCH, "no quorum states that the data set's epoch is erased")
 
     async def _forget_headers(self) -> None:

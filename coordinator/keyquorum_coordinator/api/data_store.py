@@ -176,8 +176,9 @@ class DataStoreService(rpc.DataStoreServicer):
         block = request.block
         blocks = await (self._own(block.data_set, context) if request.write else self._readable(block, context))
         if request.write:
-            is_complete, _ = await self._writable(block, blocks, context)
-            if is_complete:
+            is_complete, root = await self._writable(block, blocks, context)
+            # After a restore, a thief of the TLS key could enter a whole data set as an incomplete one.
+            if is_complete or await blocks.has_list(root):
                 return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
         named = [(each.index, each.digest) for each in (block, *request.also)]
         url, *others = await blocks.urls(named, write=request.write)

@@ -80,6 +80,14 @@ class LostEpochs:
                 if self._fanout.quorum.is_qualified(stating):
                     yield where
 
+    async def is_erased(self, key_id: str, epoch: int) -> bool:
+        """As :meth:`erased`, but a denial needs a quorum too. Raises ``NO_QUORUM``."""
+        tag = epoch_topic(key_id, epoch).tag
+        question = Question(secrets.token_hex(16), topics=(tag,))
+        answer = await self._changes.ask(question, urgent=True)
+        statements = await asyncio.to_thread(self._changes.verified, question, answer)
+        return statements.agreed("whether the epoch is erased", lambda each: has_erased(each.topic(tag)))
+
     async def certificates(self, key_id: str, numbers: Collection[int]) -> AsyncIterator[bytes]:
         """The decided certificates of these epochs, the newest first. Raises ``NO_QUORUM`` and ``UNAVAILABLE``."""
         topic = key_topic(key_id)

@@ -133,6 +133,11 @@ class Blocks:
 
         await stored(work)
 
+    async def has_list(self, root: bytes) -> bool:
+        """Whether the store has an object for the list with the digest ``root``. A push writes that last."""
+        path = self.layout.path(self.layout.count, root)
+        return path in await stored(self._objects.paths, path.rpartition("/")[0])
+
     async def require_listed(self, index: int, digest: bytes, root: bytes) -> None:
         """Raises ``DIGEST`` if the list with the digest ``root`` names another block for this index. If the store has
         lost or damaged that list, any block passes, so that the owner can repair the data set."""

@@ -318,8 +318,12 @@ class Withdrawals:
         owner, signer = header.description.owner_identity.fingerprint, header.signer.fingerprint
         if signer == owner or await self.teams.is_of_member(header):
             return
-        if all(each.heir_fingerprint != signer for each in await self.heirs.steps(owner, sure=True)):
-            raise RefusedError(Reason.UNKNOWN_OWNER, "a stranger has signed this header", actual=signer)
+        # Only the first step is sure. While one custodian is away, a liar could hide the next.
+        while steps := await self.heirs.steps(owner, sure=True):
+            if any(each.heir_fingerprint == signer for each in steps):
+                return
+            owner = steps[-1].heir_fingerprint
+        raise RefusedError(Reason.UNKNOWN_OWNER, "a stranger has signed this header", actual=signer)
 
     async def check_deletion(self, order: bytes, kind: str, subject: str, peer: Peer, owner: PublicIdentity) -> None:
         """Check the signed order to delete something of this owner. Its heir can sign it too, and so can the identity

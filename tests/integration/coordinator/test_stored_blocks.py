@@ -105,19 +105,24 @@ async def running(tmp_path, committee, bucket):
     await found.stop()
 
 
+async def unfinish(running):
+    """The push has not written its list yet."""
+    await running.server.database.write(partial(catalogue.mark, HEADER.digest, False))
+    await asyncio.to_thread(running.server._objects.clear, f"data/{HEADER.digest}/2")
+
+
 async def test_blocks_go_directly_or_else_through_the_coordinator(running, alice, bucket):
     assert bucket.signed == 3
-    await running.server.database.write(partial(catalogue.mark, HEADER.digest, False))
+    await unfinish(running)
     said = []
 
     def waits(error):
         said.append(error)
-        if len(said) == 2:
-            bucket.refuse = None
+        bucket.refuse = (403, "QuotaExceeded") if len(said) == 1 else None
 
     async with transfer(alice, waits, patience=60) as blocks:
         assert (await blocks.read(0, DIGESTS[0]), bucket.signed) == (BLOCKS[0], 4)
-        bucket.refuse_signed, bucket.refuse = True, (403, "QuotaExceeded")
+        bucket.refuse_signed = True
         await blocks.write(1, DIGESTS[1], BLOCKS[1])
         assert (await blocks.read(1, DIGESTS[1]), bucket.signed) == (BLOCKS[1], 5)
         assert [each.reason for each in said] == ["STORAGE", "STORAGE"]
@@ -136,7 +141,7 @@ async def test_one_call_gives_several_urls_for_writing_but_none_for_a_complete_d
 
     urls = WriteUrls(locate, 2)
     assert await asyncio.gather(urls.of(first), urls.of(second)) == ["", ""]
-    await running.server.database.write(partial(catalogue.mark, HEADER.digest, False))
+    await unfinish(running)
     given = await asyncio.gather(urls.of(first), urls.of(second))
     assert [url.partition("?")[0][-66:] for url in given] == [f"{at}/{DIGESTS[at].hex()}" for at in range(2)]
     assert len(calls) == 2
