@@ -99,6 +99,7 @@ class DataStoreService(rpc.DataStoreServicer):
         would_replace = partial(catalogue.would_replace, header, request.replaces, lost=lost)
         if is_copied := may_replace and await self._database.read(would_replace):
             await self._withdrawals.check_signer(header.signer, sure=True)  # an heir can have retired too
+            await self._database.read(partial(catalogue.check_room, header, quota))
             await self._copies.keep(header)
         entry = await self._database.write(partial(announce, may_replace=may_replace))
         if is_copied:

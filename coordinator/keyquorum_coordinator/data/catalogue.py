@@ -20,6 +20,7 @@ from keyquorum_runtime.blocks.layout import Layout
 
 __all__ = [
     "announce",
+    "check_room",
     "find",
     "forget",
     "header_of",
@@ -60,14 +61,7 @@ def announce(
     row = session.scalar(select(DataSetRow).filter_by(owner=about.owner, name=about.name))
     if row is None and (row := session.get(DataSetRow, header.digest)) is not None:
         row.name = about.name
-    if row is not None and (row.digest, row.key_id) != (header.digest, header.key_id):
-        raise StateError(
-            Reason.EXISTS,
-            f"{about.owner} has another data set named {about.name}",
-            actual=row.digest,
-            next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`. A running "
-            "service gets new data by another name and `keyquorum service update`.",
-        )
+    _check_same(header, row)
     if row is not None and not _is_later(header, row, replaces):
         return _message(row)
     # With a TLS key of the team, a former member could overwrite the only copy of the data's key.
@@ -89,6 +83,26 @@ def announce(
     row.key_id, row.epoch, row.header = header.key_id, header.epoch, header.encoded
     session.add(row)
     return _message(row)
+
+
+def check_room(header: DataSetHeader, quota: int, session: Session) -> None:
+    """Raises ``EXISTS`` and ``QUOTA`` as :func:`announce`, but changes nothing."""
+    about = header.description
+    _check_same(header, session.scalar(select(DataSetRow).filter_by(owner=about.owner, name=about.name)))
+    if session.get(DataSetRow, header.digest) is None:
+        _check_quota(session, about.owner, about.body_size, quota)
+
+
+def _check_same(header: DataSetHeader, row: DataSetRow | None) -> None:
+    about = header.description
+    if row is not None and (row.digest, row.key_id) != (header.digest, header.key_id):
+        raise StateError(
+            Reason.EXISTS,
+            f"{about.owner} has another data set named {about.name}",
+            actual=row.digest,
+            next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`. A running "
+            "service gets new data by another name and `keyquorum service update`.",
+        )
 
 
 def may_not_replace(header: DataSetHeader) -> RefusedError:

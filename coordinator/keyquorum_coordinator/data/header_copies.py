@@ -9,6 +9,7 @@ import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import count
 from typing import Final
 
 from keyquorum_coordinator.data import catalogue, kept_headers
@@ -55,14 +56,18 @@ class HeaderCopies:
         await stored(self._objects.clear, f"headers/{digest}")
 
     async def run(self, check: _Check) -> None:
-        """Call :meth:`recover` at the start, and after each erasure."""
-        handled = Counter[str]()
-        while True:
+        """Call :meth:`recover` at the start, after each erasure, and when another data set has an erased epoch."""
+        stranded = set[tuple[str, int]]()
+        handled = Counter[str](), stranded
+        for look in count():
             await asyncio.sleep(_LOOK_SECONDS)
             try:
                 erasures = await self._database.read(kept_headers.erasures)
-                if erasures == handled or await self.recover(check):
-                    handled = erasures
+                # While a receipt is missing, a thief of the TLS key can enter a header of the erased epoch.
+                if erasures and look % _LOOKS_PER_RETRY == 0:
+                    stranded = set(await self._database.read(catalogue.stranded))
+                if (erasures, stranded) == handled or await self.recover(check):
+                    handled = erasures, stranded
                     continue
             except KeyquorumError as error:
                 _log.error("data.headers_not_recovered", reason=str(error.reason), message=error.message)

@@ -105,7 +105,8 @@ class Heirs:
         if not means and topic.kind == retired("").kind:  # another call can have learned of it meanwhile
             means, _ = self._stated.get(topic, ("", 0.0))
         if len(self._stated) >= _MOST_KEPT:
-            self._stated.clear()
+            # A retired owner could fill this with invented signers, so that its own transfer is forgotten.
+            self._stated = {each: stated for each, stated in self._stated.items() if stated[0]}
         self._stated[topic] = means, time.monotonic()
         return means
 

@@ -1,0 +1,75 @@
+"""After a restore, a full cache hides no transfer, a refusal changes no copy, and a late entry gets its copy."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.store import Store
+from keyquorum_coordinator.data import header_copies
+from keyquorum_coordinator.ledger import heirs
+from keyquorum_core.changes.transfers import retired
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import Reason
+from tests.adversarial.auditors.test_missed_epochs import seal
+from tests.adversarial.callers.test_replaced_headers import announce
+from tests.adversarial.ceremonies.test_spared_epochs import DOWN
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
+from tests.adversarial.reports.test_false_stored_headers import owners, with_bob
+from tests.adversarial.rosters.test_held_sealing_keys import rotate
+from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.integration.ledger.test_restored_data_sets import moved, restore, stored_epoch
+from tests.integration.ledger.test_restored_heirs import pushed, without_timers
+from tests.integration.ledger.test_unlisted_data_sets import lost
+
+__all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
+
+
+@pytest.mark.parametrize("harm", ["replace", "remove"])
+async def test_a_full_cache_lets_no_retired_key_destroy_data(scene, owners, tmp_path, harm):
+    backup, real = await pushed(scene, tmp_path), read_sealed(tmp_path / "d.kqs")
+    async with connect(scene) as alice:
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), owners.alice.identity)
+    await owners.transfer(owners.alice, owners.new("carl"))
+    await restore(scene, backup)
+    # Each order with an invented signer leaves such an entry.
+    invented = {retired(f"{each:064x}"): ("", 0.0) for each in range(heirs._MOST_KEPT - 1)}
+    scene.running.server.withdrawals.heirs._stated = invented
+    async with connect(scene) as alice:
+        call = announce(alice, false) if harm == "replace" else Store(alice._session).remove(real, 0)
+        await fails(Reason.UNKNOWN_OWNER, call)
+    assert await stored_epoch(scene, backup) == 2
+
+
+async def test_a_refused_header_leaves_no_copy(scene, lost, tmp_path):
+    await rotate(scene)
+    (other := tmp_path / "other").mkdir()
+    async with connect(scene) as alice:
+        await announce(alice, read_sealed(seal(scene, await alice.key_export("key-1"), other)))
+        await fails(Reason.EXISTS, alice.data_rewrap(lost.digest))
+    assert [each.name for each in lost.copies.iterdir()] == ["3"]
+
+
+async def test_a_header_that_is_entered_after_its_erasure_hides_no_copy(scene, lost, tmp_path, monkeypatch):
+    # A liar withholds its receipt, so the epoch is not marked as destroyed.
+    monkeypatch.setattr("keyquorum_coordinator.ceremonies.destroy.Destroying._finish", AsyncMock(side_effect=DOWN))
+    await refusal(_destroy(scene, 2))
+    server, looks = scene.running.server, iter(range(2 * header_copies._LOOKS_PER_RETRY))
+
+    own = asyncio.current_task()
+
+    async def pause(_):
+        if asyncio.current_task() is not own:  # the loop of the server
+            await asyncio.Event().wait()
+        if (look := next(looks, None)) is None:
+            raise EOFError
+        if look == 1:
+            async with connect(scene) as thief:
+                await announce(thief, read_sealed(tmp_path / "d.kqs"))
+
+    monkeypatch.setattr(header_copies, "asyncio", SimpleNamespace(sleep=pause, to_thread=asyncio.to_thread))
+    with pytest.raises(EOFError):
+        await header_copies.HeaderCopies(server.database, server._objects).run(server._check_copy)
+    assert await stored_epoch(scene, lost) == 3
