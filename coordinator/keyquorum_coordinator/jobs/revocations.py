@@ -164,16 +164,18 @@ class Withdrawals:
                 await self._follow_ledger(bulletin)
         return await self._apply(bulletin, revocations, envelope)
 
-    async def _follow_ledger(self, offered: Bulletin | None = None) -> None:
+    async def _follow_ledger(self, offered: Bulletin | None = None, *, sure: bool = False) -> None:
         """Take the ledger's list, if a quorum states a higher version than the stored one. Raises ``ROLLBACK`` if
-        ``offered`` cannot follow that list."""
+        ``offered`` cannot follow that list, and with ``sure`` also ``NO_QUORUM``."""
         question = Question(secrets.token_hex(16), (_TOPIC.tag,))
         answer = await self._changes.ask(question, urgent=True)
         statements = await asyncio.to_thread(self._changes.verified, question, answer)
         try:
             stated = statements.newest(_TOPIC)
-        except UnavailableError:  # a revocation must be possible while custodians are away
-            return
+        except UnavailableError:
+            if sure:
+                raise
+            return  # a revocation must be possible while custodians are away
         self._follow_at = time.monotonic() + _FOLLOW_SECONDS
         version = (await self._database.read(self.current)).version
         is_behind = bool(stated.digest) and int(stated.means) > version
@@ -186,6 +188,12 @@ class Withdrawals:
         # The ledger's list can be too large, or signed by former operators.
         if is_behind and offered is not None:
             check_successor(offered, int(stated.means), stated.digest)
+
+    async def _catch_up(self) -> None:
+        """Take the revocations that a restored database lacks. Raises ``NO_QUORUM``."""
+        # A revoked key could destroy data before the background task has an answer, and a liar could delay that.
+        if self._roster.cluster_id and not self._has_followed:
+            await self._follow_ledger(sure=True)
 
     async def _take(self, digest: str) -> None:
         """Store the ledger's list, if it is well formed and has the signatures of the present operators."""
@@ -295,7 +303,9 @@ class Withdrawals:
         self, owner: PublicIdentity, signer: PublicIdentity | None = None, *, sure: bool = False
     ) -> None:
         """Check that ``signer``, by default the owner, may change what this identity has. Raises ``REVOKED``,
-        ``UNKNOWN_OWNER`` and ``NO_QUORUM``. With ``sure``, it also finds a transfer that a restored database lacks."""
+        ``UNKNOWN_OWNER`` and ``NO_QUORUM``. With ``sure``, it also finds the changes that a restored database lacks."""
+        if sure:
+            await self._catch_up()
         fingerprint = (signer or owner).fingerprint
         # Someone who has left could delete its heir's data while no quorum answers.
         if sure or await self.heirs.may_be_retired(fingerprint):
@@ -337,6 +347,7 @@ class Withdrawals:
         # A restored database can lack the transfer that has retired the signer.
         try:
             await self.heirs.steps(signer.fingerprint, sure=True)
+            await self._catch_up()
         except KeyquorumError as error:
             if kind == DATA_SET or error.reason is not Reason.NO_QUORUM:
                 raise

@@ -1,0 +1,38 @@
+"""A key that was revoked after the coordinator's backup destroys no data set, although the restored list lacks it."""
+
+import pytest
+
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.store import Store
+from keyquorum_coordinator.jobs import revocations
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import Reason
+from tests.adversarial.auditors.test_replays_after_a_restore import next_list
+from tests.adversarial.callers.test_replaced_headers import announce
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
+from tests.integration.ledger.test_liars_and_header_copies import lie
+from tests.integration.ledger.test_restored_data_sets import restore, stored_epoch
+from tests.integration.ledger.test_restored_heirs import pushed, without_timers
+
+__all__ = ["older", "scene", "without_timers"]
+
+
+@pytest.mark.parametrize("harm", ["replace", "remove"])
+async def test_a_key_that_was_revoked_after_the_backup_destroys_nothing(scene, tmp_path, monkeypatch, harm):
+    backup, real = await pushed(scene, tmp_path), read_sealed(tmp_path / "d.kqs")
+    stolen = scene.committee.owner.identity
+    async with connect(scene) as alice:
+        false = make_header(real.description, bytes(32), await alice.key_export("key-1"), stolen)
+        await alice.revoke(await next_list(scene, alice, stolen.public.fingerprint))
+
+    async def destroy():
+        async with connect(scene) as thief:
+            await (announce(thief, false) if harm == "replace" else Store(thief._session).remove(real, 0))
+
+    monkeypatch.setattr(revocations, "_EVERY_SECONDS", 3600)
+    with monkeypatch.context() as patch:
+        lie(scene, patch, {revocations._TOPIC: ""}, one_away=True)
+        await restore(scene, backup)
+        await fails(Reason.NO_QUORUM, destroy())
+    await fails(Reason.REVOKED, destroy())
+    assert await stored_epoch(scene, backup) == 2
