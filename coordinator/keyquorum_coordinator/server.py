@@ -408,7 +408,8 @@ class CoordinatorServer:
         add_DataNoticesServicer_to_server(DataNoticesService(self.tending.notices, self.database, self._clock), server)
         add_ServicesServicer_to_server(AgentsService(self.job_requests, self._clock), server)
         add_DataStoreServicer_to_server(
-            DataStoreService(self.config, self.jobs, self._objects, self.job_requests.withdrawals, self._clock), server
+            DataStoreService(self.config, self.jobs, self._objects, self.withdrawals, self._check_epoch, self._clock),
+            server,
         )
         rpc.add_JobsServicer_to_server(JobsService(self.job_requests), server)
         rpc.add_ArtifactsServicer_to_server(ArtifactsService(self.job_requests), server)
@@ -557,6 +558,12 @@ class CoordinatorServer:
             except KeyquorumError as error:
                 _log.error("job.sweep_failed", reason=str(error.reason), message=error.message)
 
+    async def _check_epoch(self, header: DataSetHeader) -> None:
+        """Raises ``KEY_STATE`` if the header's epoch is erased, even if the database lacks that, and ``NO_QUORUM``."""
+        is_erased = LostEpochs(self.fanout, self.changes).is_erased
+        if self.fanout.roster.cluster_id and await is_erased(header.key_id, header.epoch):
+            raise StateError(Reason.KEY_STATE, f"key {header.key_id} epoch {header.epoch} was destroyed")
+
     async def _check_copy(self, copy: DataSetHeader, epoch: int) -> None:
         """Raise unless this header from the object store may replace one of ``epoch``."""
         # With a stranger's header, the owner could no longer list its data sets, or push or remove this one.
@@ -564,9 +571,7 @@ class CoordinatorServer:
         if not self.fanout.roster.cluster_id:
             return
         is_erased = LostEpochs(self.fanout, self.changes).is_erased
-        # The database can lack this erasure, and an earlier copy can still be good.
-        if await is_erased(copy.key_id, copy.epoch):
-            raise StateError(Reason.KEY_STATE, "the copy's epoch is erased")
+        await self._check_epoch(copy)  # an earlier copy can still be good
         # After all consents, a notice or a cancellation can still save the epoch.
         known = await self.ceremonies.key(copy.key_id, epoch)
         if known.state != "destroyed" and not await is_erased(copy.key_id, epoch):

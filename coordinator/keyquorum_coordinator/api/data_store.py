@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, Final
@@ -39,7 +39,7 @@ Context = Any
 
 
 class DataStoreService(rpc.DataStoreServicer):
-    """``clock`` returns unix seconds."""
+    """``check_epoch`` refuses a header of an erased epoch. ``clock`` returns unix seconds."""
 
     def __init__(
         self,
@@ -47,9 +47,11 @@ class DataStoreService(rpc.DataStoreServicer):
         jobs: JobStore,
         objects: ObjectStorage,
         withdrawals: Withdrawals,
+        check_epoch: Callable[[DataSetHeader], Awaitable[None]],
         clock: Callable[[], float],
     ) -> None:
         self._withdrawals = withdrawals
+        self._check_epoch = check_epoch
         self._config = config
         self._jobs = jobs
         self._database = jobs.database
@@ -99,6 +101,8 @@ class DataStoreService(rpc.DataStoreServicer):
         would_replace = partial(catalogue.would_replace, header, request.replaces, lost=lost)
         if is_copied := may_replace and await self._database.read(would_replace):
             await self._withdrawals.check_signer(header.signer, sure=True)  # an heir can have retired too
+            # A thief of the TLS key could send the header of an old file, which no longer opens.
+            await self._check_epoch(header)
             await self._database.read(partial(catalogue.check_room, header, quota))
             await self._copies.keep(header)
         entry = await self._database.write(partial(announce, may_replace=may_replace))

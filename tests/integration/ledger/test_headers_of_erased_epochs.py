@@ -1,0 +1,39 @@
+"""A stolen TLS key replaces no good header by one of an epoch whose erasure the database lacks."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum_coordinator.ceremonies.learning import Learning
+from keyquorum_core.errors import Reason
+from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
+from tests.adversarial.callers.test_replaced_headers import announce
+from tests.adversarial.ceremonies.test_spared_epochs import DOWN
+from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
+from tests.adversarial.rosters.test_held_sealing_keys import rotate
+from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.integration.ledger.test_restored_data_sets import restore
+from tests.integration.ledger.test_restored_heirs import opened, pushed, without_timers
+
+__all__ = ["older", "scene", "without_timers"]
+
+
+@pytest.mark.parametrize("cause", ["receipt", "restore"])
+async def test_a_header_of_an_erased_epoch_replaces_no_good_one(scene, tmp_path, monkeypatch, cause):
+    await pushed(scene, tmp_path)
+    async with connect(scene) as alice:
+        await alice.rewrap(tmp_path / "d.kqs")  # the stored copy keeps epoch 2
+    await rotate(scene)
+    if cause == "receipt":  # a liar withholds it
+        monkeypatch.setattr("keyquorum_coordinator.ceremonies.destroy.Destroying._finish", AsyncMock(side_effect=DOWN))
+        await refusal(_destroy(scene, 3))
+    else:  # the thief is faster than the search
+        backup = SimpleNamespace(restore=backed_up(scene))
+        await _destroy(scene, 3)
+        monkeypatch.setattr(Learning, "_learn_erasures", AsyncMock())
+        await restore(scene, backup)
+    async with connect(scene) as thief:
+        await fails(Reason.KEY_STATE, announce(thief, read_sealed(tmp_path / "d.kqs")))
+    assert await opened(connect(scene), tmp_path) == "x"
