@@ -17,7 +17,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import UnavailableError
 from keyquorum_local.cluster import Cluster
 from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.ledger.test_restored_data_sets import moved, older, restore, scene, stored_epoch
+from tests.integration.restores.test_restored_data_sets import moved, older, restore, scene, stored_epoch
 from tests.support import forked
 from tests.support.cluster import Running, eventually, lay_out
 from tests.support.outside.programs import free_port, running

@@ -17,7 +17,7 @@ from tests.adversarial.ceremonies import test_spared_epochs as spared
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
 from tests.adversarial.rosters.test_held_sealing_keys import rotate
 from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.ledger.test_restored_data_sets import moved, recover, restore, stored_epoch
+from tests.integration.restores.test_restored_data_sets import moved, recover, restore, stored_epoch
 
 __all__ = ["moved", "older", "scene"]
 

@@ -16,8 +16,8 @@ from tests.adversarial.callers.test_replaced_headers import announce
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
 from tests.adversarial.reports.test_false_stored_headers import bobs_profile, owners, with_bob
 from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.ledger.test_restored_data_sets import moved, restore, stored_epoch
-from tests.integration.ledger.test_restored_heirs import pushed, without_timers
+from tests.integration.restores.test_restored_data_sets import moved, restore, stored_epoch
+from tests.integration.restores.test_restored_heirs import pushed, without_timers
 
 __all__ = ["moved", "older", "owners", "scene", "with_bob", "without_timers"]
 

@@ -18,7 +18,7 @@ from tests.adversarial.promises.test_keys_as_stated import connect, fails, older
 from tests.adversarial.reports.test_false_stored_headers import bobs_profile, owners, with_bob
 from tests.adversarial.rosters.test_held_sealing_keys import rotate
 from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.ledger.test_restored_data_sets import recover, restore, stored_epoch
+from tests.integration.restores.test_restored_data_sets import recover, restore, stored_epoch
 
 __all__ = ["older", "owners", "scene", "with_bob"]
 

@@ -14,9 +14,9 @@ from keyquorum_protos.v1.data_store_pb2 import AnnounceDataRequest
 from tests.adversarial.callers.test_replaced_headers import announce
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
 from tests.adversarial.reports.test_false_stored_headers import bobs_profile, member, owners, with_bob
-from tests.integration.ledger.test_restored_data_sets import moved, restore
-from tests.integration.ledger.test_restored_heirs import without_timers
-from tests.integration.ledger.test_unlisted_data_sets import lost, objects
+from tests.integration.restores.test_restored_data_sets import moved, restore
+from tests.integration.restores.test_restored_heirs import without_timers
+from tests.integration.restores.test_unlisted_data_sets import lost, objects
 
 __all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
 

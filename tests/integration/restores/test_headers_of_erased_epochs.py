@@ -14,8 +14,8 @@ from tests.adversarial.ceremonies.test_spared_epochs import DOWN
 from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
 from tests.adversarial.rosters.test_held_sealing_keys import rotate
 from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.ledger.test_restored_data_sets import restore
-from tests.integration.ledger.test_restored_heirs import opened, pushed, without_timers
+from tests.integration.restores.test_restored_data_sets import restore
+from tests.integration.restores.test_restored_heirs import opened, pushed, without_timers
 
 __all__ = ["older", "scene", "without_timers"]
 

@@ -20,9 +20,9 @@ from tests.adversarial.promises.test_keys_as_stated import connect, fails, older
 from tests.adversarial.reports.test_false_stored_headers import owners, with_bob
 from tests.adversarial.rosters.test_held_sealing_keys import rotate
 from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.ledger.test_restored_data_sets import moved, restore, stored_epoch
-from tests.integration.ledger.test_restored_heirs import pushed, without_timers
-from tests.integration.ledger.test_unlisted_data_sets import lost
+from tests.integration.restores.test_restored_data_sets import moved, restore, stored_epoch
+from tests.integration.restores.test_restored_heirs import pushed, without_timers
+from tests.integration.restores.test_unlisted_data_sets import lost
 
 __all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
 
