@@ -29,7 +29,7 @@ results with a signed statement.
 
 __all__ = ["secret"]
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 
 def secret(name: str) -> bytes:
