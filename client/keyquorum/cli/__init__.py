@@ -32,19 +32,6 @@ __all__ = ["build", "main", "run"]
 
 _YOUNG_OBJECTS = 200_000
 """New objects between two collections. Imports make about half as many, and almost no garbage."""
-_LATE_MODULES = (
-    # Quick commands import these, and use nothing in them.
-    *("asyncio.sslproto", "calendar", "locale", "shlex", "shutil", "signal", "ssl", "tempfile", "textwrap", "tokenize"),
-    *("asyncio.staggered", "copy", "ipaddress", "linecache", "ntpath", "pkgutil", "subprocess", "typing_extensions"),
-    *("array", "mmap", "unicodedata"),
-    *("google.protobuf.descriptor_database", "google.protobuf.text_encoding"),
-    *("google.protobuf.internal.python_message", "keyquorum.cli.owners.data_store"),
-    *("keyquorum_core.job.candidates", "keyquorum_core.job.manifest", "keyquorum_core.job.ranks"),
-    *("keyquorum_protos.v1.drills_pb2_grpc", "keyquorum_protos.v1.sealing_pb2", "keyquorum_protos.v1.sealing_pb2_grpc"),
-    # These are loaded while gRPC connects.
-    *("keyquorum.cluster.held_epochs", "keyquorum.cluster.keys", "keyquorum_core.changes.real_epochs"),
-    *("keyquorum.data.key_requests", "keyquorum.data.sealed.opening"),
-)
 
 
 def build() -> typer.Typer:
@@ -103,34 +90,9 @@ def main() -> None:
             print(PROGRAM.version_line)
         case _:
             gc.set_threshold(_YOUNG_OBJECTS)
-            ended: list[int] = []
-            if not atexit._ncallbacks():  # the first handler runs last
-                atexit.register(_leave, ended)
-            _load_late()
             from keyquorum.cli.ui import output
 
             output.take_process()
-            ended.append(run())
-            sys.exit(ended[0])
-
-
-def _load_late() -> None:
-    """Puts off work of later imports until a command needs it."""
-    from keyquorum_runtime.terminal import late_modules
-
-    late_modules.install(_LATE_MODULES)
-    from keyquorum_runtime.terminal import late_methods, late_typer
-
-    late_methods.install()
-    late_typer.install()
-
-
-def _leave(ended: list[int]) -> None:
-    """Ends a successful command after its threads and exit handlers. Python would first free every module."""
-    if ended == [0]:
-        try:
-            sys.stdout.flush()
-            sys.stderr.flush()
-        except (OSError, ValueError, AttributeError):  # Python reports it, as for any program
-            return
-        os._exit(0)
+            status = run()
+            gc.freeze()  # the exit need not search all modules for cycles
+            sys.exit(status)

@@ -5,7 +5,4 @@
 - ``commands``: the table of a program's commands, and its overview
 - ``command_tree``: makes typer's commands from that table
 - ``plain_line``: reads a plain command line without typer's parser
-- ``late_methods``: compiles the methods of dataclasses when they are first used
-- ``late_modules``: loads chosen modules when they are first used
-- ``late_typer``: loads typer only when a command needs it
 """

@@ -18,7 +18,6 @@ from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_
 import typer
 
 from keyquorum_runtime.terminal.commands import Command, CommandGroup, Program
-from keyquorum_runtime.terminal.late_typer import Declared
 
 __all__ = ["PlainLine", "read"]
 
@@ -107,9 +106,6 @@ def _parameters(function: Callable[..., object]) -> list[_Parameter]:
 
 def _declaration(note: object) -> tuple[bool, Mapping[str, Any]]:
     """Whether the parameter is an option, and its settings that are not the usual ones."""
-    if isinstance(note, Declared):
-        given = {"default": note.given[0], "param_decls": note.given[1:]} if note.given else {}
-        return note.function == "Option", given | note.settings
     for is_option, usual in ((True, typer.Option()), (False, typer.Argument())):
         if type(note) is type(usual):
             return is_option, {name: value for name, value in vars(note).items() if value != vars(usual)[name]}

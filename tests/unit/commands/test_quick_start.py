@@ -23,9 +23,6 @@ HEAVY = (
     *("keyquorum.jobs", "keyquorum.admin.inbox", "keyquorum.admin.operators", "keyquorum.admin.methods"),
     *("keyquorum_core.attestation", "keyquorum_core.policy", "keyquorum_core.offline", "keyquorum_runtime.joining"),
 )
-QUICK = ("list", "decrypt", "seal")
-MOST_MODULES = 400
-"""A module costs a quick command about a quarter of a percent of its time."""
 LOADED = """
 import atexit, json, sys
 atexit.register(lambda: print(json.dumps(sorted(sys.modules)), file=sys.stderr))
@@ -76,113 +73,6 @@ def test_a_member_follows_the_board_without_loading_the_inbox():
 def test_a_plain_command_line_loads_neither_pydantic_nor_rich(tmp_path, monkeypatch):
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", "a passphrase for a test")
     assert among(loaded_by("identity", "create", "ada", "--out", tmp_path), ("pydantic", "rich")) == []
-
-
-def test_a_command_gets_the_rest_of_typer_when_it_needs_it():
-    script = """
-import sys
-from keyquorum_runtime.terminal import late_typer
-late_typer.install()
-import typer
-early = typer.Option
-option, argument = typer.Option("--flag", "-f", help="early"), typer.Argument(metavar="A")
-assert [name for name in sys.modules if name.startswith("typer.")] == []
-typer.echo("late")
-assert "typer.main" in sys.modules and typer.Typer is typer.main.Typer
-real = typer.Option("--flag", "-f", help="early"), typer.Argument(metavar="A"), typer.Option()
-assert [(type(each), vars(each)) for each in (option, argument, early())] == [(type(each), vars(each)) for each in real]
-assert not hasattr(typer, "no_such_name")
-"""
-    assert subprocess.check_output([sys.executable, "-c", script]) == b"late\n"
-
-
-DECLARATIONS = """
-import json, sys
-from keyquorum import cli
-if sys.argv[1] == "late":
-    cli._load_late()
-from keyquorum.cli.table import PROGRAM
-from keyquorum_runtime.terminal import plain_line
-for words in json.load(sys.stdin):
-    line = plain_line.read(PROGRAM, words)
-    print(words, line and (line.command_path, line.params, line.paths))
-assert ("typer.params" in sys.modules) == (sys.argv[1] != "late")
-"""
-
-
-def test_a_plain_line_means_the_same_before_typer_is_loaded():
-    quick = [(words, entry) for words, entry in commands() if words[0] in ("key", "data", "seal")]
-    lines = [[*words, *rest] for words, entry in quick if words[-1] in QUICK for rest in lines_for(entry)]
-    usual, late = (
-        subprocess.check_output([sys.executable, "-c", DECLARATIONS, way], text=True, input=json.dumps(lines))
-        for way in ("-", "late")
-    )
-    assert late == usual
-    assert all(f"{name}', {{" in usual for name in QUICK)
-
-
-@pytest.mark.parametrize(
-    ("modules", "unused"),
-    [
-        ("cli.operators.key sync admin.key_methods cluster.held_epochs", ("tempfile", "keyquorum_core.job")),
-        ("cli.owners.data sync data.methods data.sealed.opening", ("keyquorum_core.job.options",)),
-    ],
-    ids=["key list", "data decrypt"],
-)
-def test_quick_commands_leave_the_late_modules_unloaded(modules, unused):
-    """If this fails, write ``from PACKAGE import MODULE``, and use its members only inside functions."""
-    script = f"""
-import importlib, json, sys
-from keyquorum import cli
-cli._load_late()
-import keyquorum.cli.ui.pipes, keyquorum_runtime.terminal.plain_line
-def loaded():
-    return [name for name, module in sys.modules.items() if "__builtins__" in vars(module)]
-*first, last = (importlib.import_module("keyquorum." + each) for each in {modules.split()})
-early = loaded()
-last.__all__
-print(json.dumps([early, loaded()]))
-"""
-    early, loaded = json.loads(subprocess.check_output([sys.executable, "-c", script]))
-    assert among(early, set(cli._LATE_MODULES) - {"tempfile"}) == []
-    never = "ssl", "pickle", "difflib", "lzma", "typer", "google.protobuf.text_format", "keyquorum_core.job.manifest"
-    assert among(loaded, (*HEAVY, *never, *unused)) == []
-    assert len(loaded) <= MOST_MODULES
-
-
-def test_a_late_module_is_the_real_one_for_every_thread():
-    script = """
-import importlib, sys
-from concurrent.futures import ThreadPoolExecutor
-from keyquorum import cli
-cli._load_late()
-for name in cli._LATE_MODULES:
-    taken = importlib.import_module(name)
-    with ThreadPoolExecutor(4) as pool:
-        files = set(pool.map(lambda _: getattr(taken, "__file__", None), range(4)))  # a built-in module has none
-    real = sys.modules[name]
-    assert files == {vars(real).get("__file__")} and not hasattr(taken, "no_such_name"), name
-    assert all(getattr(taken, each) is getattr(real, each) for each in vars(real) if not each.startswith("__")), name
-    package, _, last = name.rpartition(".")
-    assert not package or getattr(sys.modules[package], last) is real, name
-"""
-    subprocess.run([sys.executable, "-c", script], check=True)
-
-
-def test_a_command_ends_only_after_its_threads_handlers_and_output():
-    script = """
-import atexit, threading, time
-from keyquorum import cli
-
-def run():
-    atexit.register(print, "handler")
-    threading.Thread(target=lambda: (time.sleep(0.1), print("thread"))).start()
-    return 0
-
-cli.run = run
-cli.main()
-"""
-    assert subprocess.check_output([sys.executable, "-c", script]) == b"thread\nhandler\n"
 
 
 def commands(table=PROGRAM.commands, words=()):
@@ -299,55 +189,3 @@ def test_a_simple_table_looks_as_by_rich(columns, rows, terminal, monkeypatch, c
 @pytest.mark.parametrize("cell", ["x" * 157, "宽", "two\nlines"])
 def test_other_tables_are_left_to_rich(cell):
     assert tables.simple("", ["column"], [[cell]]) is None
-
-
-DATACLASSES = """
-import copy, dataclasses, inspect, pickle, sys
-from keyquorum_runtime.terminal import late_methods
-if sys.argv[1] == "late":
-    late_methods.install()
-
-@dataclasses.dataclass(frozen=True, slots=True, order=True)
-class Base:
-    "A base."
-    name: str
-    secret: bytes = dataclasses.field(default=b"hidden", repr=False, kw_only=True)
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class Derived(Base):
-    "Has methods of its own."
-    more: tuple = dataclasses.field(default_factory=tuple)
-
-class Plain(Base):
-    "Inherits them."
-
-@dataclasses.dataclass
-class Open:
-    "Can be changed."
-    items: list
-
-waiting = not inspect.isfunction(vars(Base)["__eq__"])
-assert waiting == (sys.argv[1] == "late" and sys.version_info < (3, 13))
-cycle = Open([])
-cycle.items.append(cycle)
-for each in (
-    "Plain('a') == Plain('a'), Plain('a') == Base('a'), Derived('a') == Derived('a', (1,)), Base('a') < Base('b')",
-    "Derived('a'), Plain('b'), cycle, len({Base('a'), Base('a'), Derived('a')})",
-    "dataclasses.replace(Derived('a'), more=(2,)), pickle.loads(pickle.dumps(Derived('a'))), copy.copy(Base('a'))",
-    "inspect.signature(Derived), Base.__eq__.__qualname__, inspect.isfunction(vars(Base)['__eq__'])",
-    "setattr(Derived('a'), 'name', 'b')", "delattr(Plain('a'), 'name')", "Base()", "hash(cycle)",
-):
-    try:
-        print(eval(each))
-    except (dataclasses.FrozenInstanceError, TypeError) as error:
-        print(repr(error))
-"""
-
-
-def test_dataclasses_behave_the_same_when_their_methods_are_compiled_late():
-    usual, late = (
-        subprocess.check_output([sys.executable, "-c", DATACLASSES, way], text=True) for way in ("-", "late")
-    )
-    assert late == usual
-    assert usual.startswith("(True, False, False, True)\n(Derived(name='a', more=()), Plain(name='b'), ")
-    assert usual.count("FrozenInstanceError") == 2
