@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import ssl
 import tempfile
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +17,7 @@ from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.certificates import dates_of, dns_name
+from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.blocking import request
 
 __all__ = ["renew_secret"]
@@ -72,7 +72,7 @@ def _ask(account: Path, method: str, path: str, body: object = None) -> dict[str
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     try:
         host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
-        context = ssl.create_default_context(cafile=account / "ca.crt")
+        context = trusting((account / "ca.crt").read_bytes())
         answer = request(
             method,
             f"https://[{host}]:{port}{path}" if ":" in host else f"https://{host}:{port}{path}",

@@ -21,6 +21,7 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.artifact import SEGMENT_BYTES
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.checks import CHECK_HEADER, check_of
+from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.blocking import hang_up, read_body
 from keyquorum_runtime.web.route import Route
 
@@ -32,7 +33,7 @@ _SEND_BYTES: Final = 256 << 10
 _WAKE_BYTES: Final = 512 << 10
 _TLS_HELD_BYTES: Final = 128 << 10  # more than TLS can have taken from the kernel, but not yet given to its reader
 _PUT_HEADERS: Final = {"x-ms-blob-type": "BlockBlob"}  # Azure requires it; other stores ignore it
-_tls = cache(ssl.create_default_context)
+_tls = cache(trusting)
 
 T = TypeVar("T")
 Pieces = bytes | Sequence[bytes | memoryview]

@@ -20,6 +20,8 @@ from typing import Final, cast
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import getproxies_environment, proxy_bypass_environment  # type: ignore[attr-defined]
 
+from keyquorum_runtime.web.authorities import trusting
+
 __all__ = ["Proxy", "ProxyError", "Route"]
 
 _PORTS: Final = {"http": 80, "https": 443}
@@ -87,9 +89,7 @@ class Route:
         first = self.proxy or self
         if self.scheme == "http":
             return HTTPConnection(first.host, first.port, timeout=seconds)
-        made = _TlsConnection(
-            first.host, first.port, timeout=seconds, context=authorities or ssl.create_default_context()
-        )
+        made = _TlsConnection(first.host, first.port, timeout=seconds, context=authorities or trusting())
         if self.proxy:
             made.set_tunnel(self.host, self.port, dict(self.proxy.headers))
         return made

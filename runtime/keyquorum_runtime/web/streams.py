@@ -14,6 +14,7 @@ from typing import Final
 import h11
 
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.route import Route
 
 __all__ = ["HttpStream", "StaleError"]
@@ -41,7 +42,7 @@ class HttpStream:
         try:
             if route.scheme == "https":
                 await _tunnel(route, reader, writer)
-                await writer.start_tls(authorities or ssl.create_default_context(), server_hostname=route.host)
+                await writer.start_tls(authorities or trusting(), server_hostname=route.host)
         except BaseException:
             writer.close()
             raise

@@ -19,6 +19,7 @@ import h11
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.times import duration
 from keyquorum_runtime.rpc.retry import Backoff
+from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.route import ProxyError, Route
 from keyquorum_runtime.web.streams import HttpStream, StaleError
 
@@ -94,7 +95,7 @@ class HttpSource:
         self._path = urlsplit(self._url).path
         self._authorities = authorities
         if authorities is None and self._route.scheme == "https":
-            self._authorities = ssl.create_default_context()  # once for all connections
+            self._authorities = trusting()  # once for all connections
         self._file_seconds, self._patience = file_seconds, patience
         self._slots = asyncio.Semaphore(connections)
         self._idle: list[HttpStream] = []

@@ -15,6 +15,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.operators.roster import Roster, open_roster, parse_operators
 from keyquorum_runtime.disk.files import local_folder, read_bytes
+from keyquorum_runtime.web.authorities import trusting
 
 __all__ = ["Auditor", "of_profile", "of_roster", "of_roster_files", "open_source"]
 
@@ -90,8 +91,8 @@ def open_source(auditor: Auditor, log: str | None, *, ca: Path | None = None) ->
 def _authorities(path: Path) -> ssl.SSLContext:
     pem = read_bytes(path, "file of authorities")
     try:
-        return ssl.create_default_context(cadata=pem.decode("ascii"))
-    except (ssl.SSLError, ValueError):
+        return trusting(pem)
+    except ssl.SSLError:
         raise MalformedError(
             Reason.MALFORMED, f"{path} contains no certificates", expected="PEM certificates", actual="something else"
         ) from None

@@ -22,6 +22,7 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.workloads import read_token
 from keyquorum_protos.v1 import workloads_pb2 as pb
 from keyquorum_runtime.disk.files import read_bytes
+from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.blocking import request
 
 __all__ = ["fetch_token", "token_in_file"]
@@ -64,8 +65,8 @@ def _kubernetes(settings: WorkloadSettings, audience: str) -> str:
         server = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
     pem = read_bytes(settings.folder / "ca.crt", "the API server's authority")
     try:
-        authorities = ssl.create_default_context(cadata=pem.decode("ascii", "replace") or "none")
-    except (ssl.SSLError, TypeError):
+        authorities = trusting(pem)
+    except ssl.SSLError:
         raise RefusedError(Reason.CHAIN, f"{settings.folder / 'ca.crt'} has no certificate") from None
     spec = {"audiences": [audience], "expirationSeconds": _KUBERNETES_SECONDS}
     answer = _ask(
