@@ -41,8 +41,7 @@ def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
         ours.close()
         os.setsid()
         if for_command:
-            os.closerange(3, theirs.fileno())
-            os.closerange(theirs.fileno() + 1, 1 << 20)
+            kernel.close_descriptors(theirs.fileno())
             _hide_output_files(theirs)
             kernel.unshare(kernel.CLONE_NEWPID)
         if not os.fork():

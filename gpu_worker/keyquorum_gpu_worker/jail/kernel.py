@@ -26,6 +26,7 @@ __all__ = [
     "attach_mount",
     "bind_mount",
     "clear_dumpable",
+    "close_descriptors",
     "connect",
     "device_of",
     "die_with_parent",
@@ -92,11 +93,15 @@ _MOUNT_ATTR_RDONLY, _MOUNT_ATTR_NOSUID, _MOUNT_ATTR_NODEV = 1, 2, 4
 _FSCONFIG_SET_FLAG, _FSCONFIG_SET_STRING, _FSCONFIG_CMD_CREATE = 0, 1, 6
 _MOVE_MOUNT_F_EMPTY_PATH = 4
 _SYS_MOVE_MOUNT, _SYS_FSOPEN, _SYS_FSCONFIG, _SYS_FSMOUNT = 429, 430, 431, 432
+_SYS_CLOSE_RANGE = 436
 _SYS_MOUNT_SETATTR = 442
 _SYS_LANDLOCK_CREATE_RULESET = 444
 _SYS_LANDLOCK_ADD_RULE = 445
 _SYS_LANDLOCK_RESTRICT_SELF = 446
 _LANDLOCK_RULE_PATH_BENEATH = 1
+
+_NO_DESCRIPTOR = 1 << 31
+_USUAL_DESCRIPTORS = 1 << 20  # the default of fs.nr_open
 
 _CAPABILITY_VERSION_3 = 0x2008_0522
 
@@ -158,6 +163,18 @@ def has_capabilities(*numbers: int) -> bool:
     status = Path("/proc/self/status").read_text()
     effective = int(next(line for line in status.splitlines() if line.startswith("CapEff:")).split()[1], 16)
     return all(effective >> number & 1 for number in numbers)
+
+
+def close_descriptors(*kept: int) -> None:
+    """Close all descriptors but the three standard ones and ``kept``. No other thread may run."""
+    first = 3
+    for end in (*sorted(kept), _NO_DESCRIPTOR):
+        if first < end:
+            try:
+                system_call("close_range", _SYS_CLOSE_RANGE, first, end - 1, 0)
+            except OSError:  # Linux before 5.9, or a container's filter
+                os.closerange(first, min(end, _USUAL_DESCRIPTORS))  # noqa: TID251
+        first = max(first, end + 1)
 
 
 def unshare(flags: int) -> None:

@@ -48,7 +48,6 @@ _MAX_SPEC = 16 << 20
 OWN_FOLDERS = "/keyquorum"
 """Where a job in an image has its own folders."""
 _SHORT_TMP = os.path.join(OWN_FOLDERS, "tmp")  # the path of a UNIX socket has at most 107 bytes
-_DESCRIPTORS = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -362,12 +361,9 @@ class _Launcher:
             )
 
     def _close_descriptors(self, to_supervisor: int) -> None:
-        first = 3
-        for kept in sorted((self._report, to_supervisor)):
-            os.closerange(first, kept)
+        kernel.close_descriptors(self._report, to_supervisor)
+        for kept in (self._report, to_supervisor):
             os.set_inheritable(kept, False)  # closes at exec
-            first = kept + 1
-        os.closerange(first, _DESCRIPTORS)
         null = os.open(os.devnull, os.O_RDONLY)
         os.dup2(null, 0)
         if null > 0:
