@@ -25,9 +25,14 @@ class Role:
     extras: tuple[str, ...] = ()
 
 
-def _healthz(connection: str) -> tuple[str, ...]:
+_ANY_CERTIFICATE = (
+    "tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT); tls.check_hostname = False; tls.verify_mode = ssl.CERT_NONE; "
+)
+
+
+def _healthz(connection: str, preparation: str = "") -> tuple[str, ...]:
     ask = f"c = http.client.{connection}; c.request('GET', '/healthz'); exit(c.getresponse().status != 200)"
-    return "python", "-c", f"import http.client, ssl; {ask}"
+    return "python", "-c", f"import http.client, ssl; {preparation}{ask}"
 
 
 ROLES = {
@@ -59,7 +64,7 @@ ROLES = {
         "keyquorum-admission",
         ("serve", "--config", "/etc/keyquorum-admission/admission.toml"),
         # As the kubelet's probe: the certificate is for the service's name, and nothing secret is sent.
-        _healthz("HTTPSConnection('127.0.0.1', 8443, context=ssl._create_unverified_context())"),
+        _healthz("HTTPSConnection('127.0.0.1', 8443, context=tls)", _ANY_CERTIFICATE),
         (8443,),
     ),
     "gateway": Role(

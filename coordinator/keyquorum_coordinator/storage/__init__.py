@@ -2,6 +2,7 @@
 
 - ``database``: tables, and transactions for the event loop
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
+- ``postgres_driver``: a time limit for PostgreSQL's answers
 - ``plain``: the most frequent statements, as plain SQL
 - ``rows``: reading rows with little work
 - ``collateral_table``: the vendors' files for workers and custodians

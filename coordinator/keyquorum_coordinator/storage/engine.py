@@ -20,7 +20,6 @@ from sqlalchemy.exc import ArgumentError, DBAPIError
 from sqlalchemy.orm import Session
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
-from keyquorum_core.times import duration
 
 __all__ = [
     "LONGEST_TRANSACTION",
@@ -121,31 +120,9 @@ def _sqlite_begin(connection: Connection) -> None:
 
 
 def _postgres(url: URL) -> Engine:
-    import psycopg  # an optional dependency
-    from psycopg.types.string import StrDumper
+    from keyquorum_coordinator.storage import postgres_driver  # psycopg is optional
 
-    class Connected(psycopg.Connection[Any]):
-        """A connection that ends if the server accepts a request and does not answer."""
-
-        patient = False
-
-        def wait(self, gen: Any, interval: float = 0.1, timeout: float | None = None) -> Any:
-            limit = None if self.patient else _ANSWER_SECONDS
-            began = time.monotonic()
-            try:
-                return super().wait(gen, interval, timeout or limit)
-            except psycopg.OperationalError as error:
-                if limit is None or time.monotonic() - began < limit:
-                    raise
-                self.pgconn.finish()
-                raise psycopg.OperationalError(f"the database did not answer for {duration(limit)}") from error
-
-    class Text(StrDumper):
-        """Texts from callers can contain NUL, which SQLite stores and PostgreSQL refuses."""
-
-        def dump(self, obj: str) -> Any:
-            return super().dump(obj.replace("\0", "\N{REPLACEMENT CHARACTER}"))
-
+    watchdog = postgres_driver.Watchdog(lambda: _ANSWER_SECONDS)
     arguments = {
         "connect_timeout": _CONNECT_SECONDS,
         "keepalives_idle": 10,
@@ -165,10 +142,8 @@ def _postgres(url: URL) -> Engine:
         },
     )
 
-    def connect(_dialect: object, _record: object, args: Any, options: Any) -> psycopg.Connection[Any]:
-        connected = Connected.connect(*args, **options)
-        connected.adapters.register_dumper(str, Text)
-        return connected
+    def connect(_dialect: object, _record: object, args: Any, options: Any) -> postgres_driver.TimedConnection:
+        return postgres_driver.connect(watchdog, *args, **options)
 
     event.listen(engine, "do_connect", connect)
     event.listen(engine, "begin", _postgres_begin)

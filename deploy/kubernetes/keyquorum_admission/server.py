@@ -9,7 +9,7 @@ import signal
 import socket
 import ssl
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -95,14 +95,6 @@ def _no_passphrase() -> str:
     raise ValueError("the TLS key is encrypted; use a key without a passphrase")
 
 
-class _Server(uvicorn.Server):
-    """A server that leaves signals to :func:`serve`."""
-
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
-
-
 async def serve(listen: ListenConfig, settings: Settings, ready: Callable[[str], None]) -> None:
     """Runs the webhook until SIGTERM or SIGINT. SIGHUP loads new TLS files at once. Calls ``ready`` with its URL.
 
@@ -125,8 +117,9 @@ async def serve(listen: ListenConfig, settings: Settings, ready: Callable[[str],
         timeout_graceful_shutdown=listen.grace_seconds,
         ssl_context_factory=lambda *_: certificate.context,
     )
-    server = _Server(config)
+    server = uvicorn.Server(config)
     loop = asyncio.get_running_loop()
+    # Uvicorn handles these only while it serves, and raises them again afterwards.
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, _end, server)
     changed = asyncio.Event()

@@ -16,10 +16,12 @@ import sys
 import tarfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import IO, cast
+from typing import IO, Any, cast
 
 _WHITEOUT, _OPAQUE = ".wh.", ".wh..wh..opq"
 _CHUNK = 1 << 16
+_KEEP_NO_HEADERS: dict[str, Any] = {"stream": True} if sys.version_info >= (3, 13) else {}
+"""Without this option, tarfile keeps every header in memory."""
 _MOST_LINKS = 40
 
 
@@ -104,7 +106,8 @@ def _remove(path: str, keep: set[str]) -> None:
 def _apply(layer: tarfile.TarFile) -> None:
     added: set[str] = set()  # a whiteout hides only what lower layers contain
     while member := layer.next():
-        layer.members.clear()  # type: ignore[attr-defined]  # tarfile would keep every header
+        if not _KEEP_NO_HEADERS:
+            layer.members.clear()  # type: ignore[attr-defined]
         path = _locate(member.name)
         folder, name = os.path.split(path)
         os.makedirs(folder, exist_ok=True)
@@ -139,7 +142,7 @@ def _create(layer: tarfile.TarFile, member: tarfile.TarInfo, path: str) -> None:
 def main(source: Path, digests: list[str]) -> str | None:
     for number, digest in enumerate(digests):
         stream = _uncompressed(sorted(source.glob(f"layer-{number:03}.*")))
-        with tarfile.open(fileobj=cast(IO[bytes], stream), mode="r|", bufsize=_CHUNK) as layer:
+        with tarfile.open(fileobj=cast(IO[bytes], stream), mode="r|", bufsize=_CHUNK, **_KEEP_NO_HEADERS) as layer:
             _apply(layer)
         while stream.read(_CHUNK):
             pass

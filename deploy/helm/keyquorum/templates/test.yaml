@@ -25,6 +25,9 @@ spec:
           import ssl, sys, urllib.request
           url, expected = sys.argv[1:]
           # Nothing secret is sent, so the webhook's certificate need not be verified.
-          text = urllib.request.urlopen(url, timeout=30, context=ssl._create_unverified_context()).read().decode()
+          tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+          tls.check_hostname = False
+          tls.verify_mode = ssl.CERT_NONE
+          text = urllib.request.urlopen(url, timeout=30, context=tls).read().decode()
           sys.exit(0 if expected in text else f"{url} does not say {expected!r}. Read the pod's log.")
       args: {{ get $asked .Values.role | toJson }}

@@ -1,0 +1,139 @@
+"""Connections of psycopg that end if the server accepts a request and does not answer.
+
+Neither libpq nor psycopg has such a limit. A thread shuts the socket down, and the waiting call then fails as it does
+after any lost connection. This module needs the extra ``postgresql``.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import psycopg
+from psycopg.types.string import StrDumper
+
+from keyquorum_core.times import duration
+
+__all__ = ["TimedConnection", "Watchdog", "connect"]
+
+_LOOK_SECONDS: Final = 0.25
+
+
+class Watchdog:
+    """Ends requests that take longer than ``seconds()``. Its thread runs only while there are requests."""
+
+    def __init__(self, seconds: Callable[[], float]) -> None:
+        self._seconds = seconds
+        self._lock = threading.Lock()
+        self._deadlines: dict[socket.socket, float] = {}
+        self._running = False
+
+    @contextmanager
+    def watching(self, descriptor: int) -> Iterator[None]:
+        """Limits the request that this block makes on the socket ``descriptor``."""
+        seconds = self._seconds()
+        deadline = time.monotonic() + seconds
+        try:
+            # libpq can close its descriptor at any time, and the number may then belong to another connection.
+            duplicate = socket.socket(fileno=os.dup(descriptor))
+        except OSError as error:
+            raise psycopg.OperationalError(f"cannot use the connection: {error.strerror}") from error
+        try:
+            self._add(duplicate, deadline)
+            yield
+        except psycopg.OperationalError as error:
+            if time.monotonic() < deadline:
+                raise
+            raise psycopg.OperationalError(f"the database did not answer for {duration(seconds)}") from error
+        finally:
+            with self._lock:
+                self._deadlines.pop(duplicate, None)
+            duplicate.close()
+
+    def _add(self, connection: socket.socket, deadline: float) -> None:
+        with self._lock:
+            self._deadlines[connection] = deadline
+            if not self._running:
+                threading.Thread(target=self._run, name="database watchdog", daemon=True).start()
+                self._running = True
+
+    def _run(self) -> None:
+        while True:
+            time.sleep(_LOOK_SECONDS)
+            with self._lock:
+                if not self._deadlines:
+                    self._running = False
+                    return
+                for connection, deadline in self._deadlines.items():
+                    if deadline <= time.monotonic():
+                        with suppress(OSError):  # it has ended already
+                            connection.shutdown(socket.SHUT_RDWR)
+
+
+class TimedConnection(psycopg.Connection[Any]):
+    """A connection whose requests have a time limit, unless it is ``patient``."""
+
+    patient = False
+    watchdog: Watchdog
+
+    def commit(self) -> None:
+        _ask(self, super().commit)
+
+    def rollback(self) -> None:
+        _ask(self, super().rollback)
+
+
+def connect(watchdog: Watchdog, *arguments: Any, **options: Any) -> TimedConnection:
+    """Takes the arguments of :func:`psycopg.connect`, and raises its errors."""
+    connection = TimedConnection.connect(*arguments, **options)
+    connection.watchdog = watchdog
+    connection.cursor_factory = _Cursor
+    connection.server_cursor_factory = _ServerCursor
+    connection.adapters.register_dumper(str, _Text)
+    return connection
+
+
+def _ask(connection: Any, request: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    if connection.patient or connection.closed:
+        return request(*arguments, **options)
+    with connection.watchdog.watching(connection.fileno()):
+        return request(*arguments, **options)
+
+
+class _Cursor(psycopg.Cursor[Any]):
+    def execute(self, *arguments: Any, **options: Any) -> Any:
+        return _ask(self.connection, super().execute, *arguments, **options)
+
+    def executemany(self, *arguments: Any, **options: Any) -> None:
+        _ask(self.connection, super().executemany, *arguments, **options)
+
+
+class _ServerCursor(psycopg.ServerCursor[Any]):
+    """Its rows stay on the server, so reading them is a request too."""
+
+    def execute(self, *arguments: Any, **options: Any) -> Any:
+        return _ask(self.connection, super().execute, *arguments, **options)
+
+    def fetchone(self) -> Any:
+        return _ask(self.connection, super().fetchone)
+
+    def fetchmany(self, size: int = 0) -> Any:
+        return _ask(self.connection, super().fetchmany, size)
+
+    def fetchall(self) -> Any:
+        return _ask(self.connection, super().fetchall)
+
+    def close(self) -> None:
+        _ask(self.connection, super().close)
+
+
+class _Text(StrDumper):
+    """Texts from callers can contain NUL, which SQLite stores and PostgreSQL refuses."""
+
+    def dump(self, obj: str) -> Any:
+        return super().dump(obj.replace("\0", "\N{REPLACEMENT CHARACTER}"))
