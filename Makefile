@@ -3,20 +3,44 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 MEMBERS := core protos runtime custodian coordinator client gpu_worker deploy/local deploy/kubernetes
+ROLE_LOCKS := $(addsuffix /requirements.lock,client coordinator custodian gpu_worker)
+INSTALL := $(BIN)/python scripts/install_locked.py
+# Some packages ship files that are not meant to compile. pip ignores these too.
+COMPILE := $(BIN)/python -W ignore -m compileall -qq -j 0 -x /tests/ $(VENV)/lib $(MEMBERS) || true
+
+# The environment grows in three steps: to build wheels, to run the roles, and to develop.
+TO_BUILD := $(VENV)/.to-build
+TO_RUN := $(VENV)/.to-run
 STAMP := $(VENV)/.installed
+PROTOC := $(VENV)/protoc/.installed
 
 .PHONY: setup demo test bench lint fmt protos lock dist fuzz flips soak years explore clean
 
-$(STAMP): requirements.lock $(MEMBERS:%=%/pyproject.toml)
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements.lock
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation $(MEMBERS:%=-e %)
-	$(BIN)/python -m compileall -q $(MEMBERS)
+$(TO_BUILD): scripts/build.lock
+	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
+	$(INSTALL) --require-hashes -r $<
+	@touch $@
+
+$(TO_RUN): $(TO_BUILD) $(ROLE_LOCKS) $(MEMBERS:%=%/pyproject.toml)
+	$(INSTALL) --require-hashes $(ROLE_LOCKS:%=-r %)
+	@$(COMPILE)
+	$(INSTALL) --no-build-isolation $(MEMBERS:%=-e ./%)
+	@touch $@
+
+$(STAMP): $(TO_RUN) requirements.lock
+	$(INSTALL) --require-hashes -r requirements.lock
+	@$(COMPILE)
+	@touch $@
+
+# The generator of the stubs is older than the locked protobuf allows, so it has a folder of its own.
+$(PROTOC): scripts/protoc.lock | $(STAMP)
+	rm -rf $(@D)
+	$(INSTALL) --require-hashes --target $(@D) -r $<
 	@touch $@
 
 setup: $(STAMP)
 
-demo: $(STAMP)
+demo: $(TO_RUN)
 	$(BIN)/keyquorum demo
 
 # Three processes keep two cores busy, because many tests wait for the services' timers. Files run in the order of their
@@ -81,7 +105,7 @@ explore: $(STAMP)
 
 # The commands of docs/guides/setup/new-cluster.md, with a home, an environment and a network namespace for each party.
 .PHONY: rehearse-install
-rehearse-install: dist
+rehearse-install: $(STAMP) dist
 	$(BIN)/python scripts/rehearse_install.py
 
 # The generated pages and schemas in docs/reference.
@@ -94,7 +118,7 @@ reference: $(STAMP)
 docs: $(STAMP)
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
-lint: $(STAMP) docs
+lint: $(STAMP) $(PROTOC) docs
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy $(MEMBERS) deploy/guest deploy/images distribution examples benchmarks scripts
@@ -109,14 +133,14 @@ fmt: $(STAMP)
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-protos: $(STAMP)
+protos: $(PROTOC)
 	$(BIN)/python scripts/gen_protos.py
 
 lock: $(STAMP)
 	scripts/lock.sh
 
 # A wheel for each role and library, to install on other machines (docs/guides/setup/install.md).
-dist: $(STAMP)
+dist: $(TO_BUILD)
 	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation -w dist $(MEMBERS:%=./%)
 
 # An OCI image for each role, in dist/images. Without BASE, the base is made from Debian packages (docs/guides/setup/deployment.md).

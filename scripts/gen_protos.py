@@ -1,28 +1,31 @@
 """Generates the protobuf and gRPC stubs next to the .proto files. ``--check`` fails if they are not current.
 
-requirements.lock pins the generator, so that the same sources give the same stubs on every machine.
+The stubs accept the lowest versions of protobuf and grpcio that protos/pyproject.toml declares, and refuse older ones.
+scripts/protoc.lock pins the generator, and ``make protos`` installs it.
 """
 
 from __future__ import annotations
 
 import argparse
 import filecmp
+import os
+import re
 import subprocess
 import sys
 import tempfile
-from importlib.resources import files
 from pathlib import Path
 
 from google.rpc import status_pb2
 
 ROOT = Path(__file__).resolve().parent.parent / "protos"
+GENERATOR = Path(sys.prefix, "protoc")
 PACKAGE = "keyquorum_protos/v1"
 
 
 def generate(out: Path) -> None:
     """Writes all stubs to ``out``. Raises :class:`subprocess.CalledProcessError` if protoc fails."""
     sources = sorted(str(p.relative_to(ROOT)) for p in (ROOT / PACKAGE).glob("*.proto"))
-    wellknown = files("grpc_tools").joinpath("_proto")
+    wellknown = GENERATOR / "grpc_tools/_proto"
     googleapis = Path(str(status_pb2.__file__)).parent.parent.parent
     subprocess.run(
         [
@@ -35,8 +38,18 @@ def generate(out: Path) -> None:
             *sources,
         ],
         cwd=ROOT,
+        env={**os.environ, "PYTHONPATH": str(GENERATOR)},
         check=True,
     )  # fmt: skip
+    _require_declared_grpcio(out)
+
+
+def _require_declared_grpcio(out: Path) -> None:
+    """The generator demands only its own version of grpcio, which would connect without post-quantum TLS."""
+    [lowest] = re.findall(r'"grpcio>=(\d+\.\d+)"', (ROOT / "pyproject.toml").read_text())
+    for stub in (out / PACKAGE).glob("*_pb2_grpc.py"):
+        before, after = re.split(r"GRPC_GENERATED_VERSION = '.*'", stub.read_text())
+        stub.write_text(f"{before}GRPC_GENERATED_VERSION = '{lowest}.0'{after}")
 
 
 def main() -> int:

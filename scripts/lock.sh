@@ -22,3 +22,8 @@ for pair in custodian/pkcs11 coordinator/postgresql client/console client/gatewa
     lock "$pair.lock" -c requirements.lock --extra "${pair#*/}" "$role/pyproject.toml" "${present[@]}"
 done
 lock runtime/tracing.lock -c requirements.lock --extra tracing runtime/pyproject.toml # for any role, so it is complete
+printf '%s\n' hatchling editables | lock scripts/build.lock -c requirements.lock -
+
+# These two have older versions. The stubs need at least the protobuf of their generator: 6.31.1 for this one.
+echo grpcio-tools==1.80.0 | lock scripts/protoc.lock --no-deps -
+.venv/bin/python scripts/lowest_versions.py | lock scripts/lowest.lock -

@@ -6,7 +6,7 @@ import warnings
 from keyquorum_protos.v1 import advice_pb2 as keyquorum__protos_dot_v1_dot_advice__pb2
 from keyquorum_protos.v1 import outlook_pb2 as keyquorum__protos_dot_v1_dot_outlook__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class PolicyAdviceStub:
+class PolicyAdviceStub(object):
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
     are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
     coordinator.
@@ -55,7 +55,7 @@ class PolicyAdviceStub:
                 _registered_method=True)
 
 
-class PolicyAdviceServicer:
+class PolicyAdviceServicer(object):
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
     are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
     coordinator.
@@ -107,7 +107,7 @@ def add_PolicyAdviceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class PolicyAdvice:
+class PolicyAdvice(object):
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
     are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
     coordinator.

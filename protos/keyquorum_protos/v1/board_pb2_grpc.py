@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import board_pb2 as keyquorum__protos_dot_v1_dot_board__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class BoardStub:
+class BoardStub(object):
     """Carries requests to join and signed documents (docs/spec/joining.md). It has its own port, because its callers may
     have no certificate yet. Callers trust nothing that it answers.
     """
@@ -53,7 +53,7 @@ class BoardStub:
                 _registered_method=True)
 
 
-class BoardServicer:
+class BoardServicer(object):
     """Carries requests to join and signed documents (docs/spec/joining.md). It has its own port, because its callers may
     have no certificate yet. Callers trust nothing that it answers.
     """
@@ -105,7 +105,7 @@ def add_BoardServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Board:
+class Board(object):
     """Carries requests to join and signed documents (docs/spec/joining.md). It has its own port, because its callers may
     have no certificate yet. Callers trust nothing that it answers.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import certificates_pb2 as keyquorum__protos_dot_v1_dot_certificates__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CertificatesStub:
+class CertificatesStub(object):
     """Renews TLS certificates. Coordinators of earlier releases do not have this service.
     """
 
@@ -47,7 +47,7 @@ class CertificatesStub:
                 _registered_method=True)
 
 
-class CertificatesServicer:
+class CertificatesServicer(object):
     """Renews TLS certificates. Coordinators of earlier releases do not have this service.
     """
 
@@ -88,7 +88,7 @@ def add_CertificatesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Certificates:
+class Certificates(object):
     """Renews TLS certificates. Coordinators of earlier releases do not have this service.
     """
 

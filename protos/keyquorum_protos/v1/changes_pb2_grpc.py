@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import changes_pb2 as keyquorum__protos_dot_v1_dot_changes__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ChangesStub:
+class ChangesStub(object):
     """A coordinator's calls for changes in the ledger (docs/spec/changes.md). Both are idempotent. They need a roster that
     names an oldest release. Caller roles: owner, operator; workers may call State.
     """
@@ -48,7 +48,7 @@ class ChangesStub:
                 _registered_method=True)
 
 
-class ChangesServicer:
+class ChangesServicer(object):
     """A coordinator's calls for changes in the ledger (docs/spec/changes.md). Both are idempotent. They need a roster that
     names an oldest release. Caller roles: owner, operator; workers may call State.
     """
@@ -88,7 +88,7 @@ def add_ChangesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Changes:
+class Changes(object):
     """A coordinator's calls for changes in the ledger (docs/spec/changes.md). Both are idempotent. They need a roster that
     names an oldest release. Caller roles: owner, operator; workers may call State.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import collateral_pb2 as keyquorum__protos_dot_v1_dot_collateral__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CollateralStub:
+class CollateralStub(object):
     """Carries the vendors' collateral to machines without a network (docs/spec/collateral.md). A coordinator offers this.
     """
 
@@ -52,7 +52,7 @@ class CollateralStub:
                 _registered_method=True)
 
 
-class CollateralServicer:
+class CollateralServicer(object):
     """Carries the vendors' collateral to machines without a network (docs/spec/collateral.md). A coordinator offers this.
     """
 
@@ -103,7 +103,7 @@ def add_CollateralServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Collateral:
+class Collateral(object):
     """Carries the vendors' collateral to machines without a network (docs/spec/collateral.md). A coordinator offers this.
     """
 
@@ -189,7 +189,7 @@ class Collateral:
             _registered_method=True)
 
 
-class CollateralKeeperStub:
+class CollateralKeeperStub(object):
     """A custodian's own bundle. Caller role: coordinator.
     """
 
@@ -206,7 +206,7 @@ class CollateralKeeperStub:
                 _registered_method=True)
 
 
-class CollateralKeeperServicer:
+class CollateralKeeperServicer(object):
     """A custodian's own bundle. Caller role: coordinator.
     """
 
@@ -233,7 +233,7 @@ def add_CollateralKeeperServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CollateralKeeper:
+class CollateralKeeper(object):
     """A custodian's own bundle. Caller role: coordinator.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import coordinator_pb2 as keyquorum__protos_dot_v1_dot_coordinator__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ClusterStub:
+class ClusterStub(object):
     """Information about the cluster.
     """
 
@@ -62,7 +62,7 @@ class ClusterStub:
                 _registered_method=True)
 
 
-class ClusterServicer:
+class ClusterServicer(object):
     """Information about the cluster.
     """
 
@@ -137,7 +137,7 @@ def add_ClusterServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Cluster:
+class Cluster(object):
     """Information about the cluster.
     """
 
@@ -277,7 +277,7 @@ class Cluster:
             _registered_method=True)
 
 
-class KeysStub:
+class KeysStub(object):
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
     Derive, and operator for all others.
     """
@@ -325,7 +325,7 @@ class KeysStub:
                 _registered_method=True)
 
 
-class KeysServicer:
+class KeysServicer(object):
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
     Derive, and operator for all others.
     """
@@ -427,7 +427,7 @@ def add_KeysServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Keys:
+class Keys(object):
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
     Derive, and operator for all others.
     """
@@ -622,7 +622,7 @@ class Keys:
             _registered_method=True)
 
 
-class RevocationsStub:
+class RevocationsStub(object):
     """The operators' revocations. Caller role: operator.
     """
 
@@ -649,7 +649,7 @@ class RevocationsStub:
                 _registered_method=True)
 
 
-class RevocationsServicer:
+class RevocationsServicer(object):
     """The operators' revocations. Caller role: operator.
     """
 
@@ -700,7 +700,7 @@ def add_RevocationsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Revocations:
+class Revocations(object):
     """The operators' revocations. Caller role: operator.
     """
 
@@ -786,7 +786,7 @@ class Revocations:
             _registered_method=True)
 
 
-class JobsStub:
+class JobsStub(object):
     """Jobs. Caller role: owner. An owner only sees the jobs whose manifest names it.
     """
 
@@ -858,7 +858,7 @@ class JobsStub:
                 _registered_method=True)
 
 
-class JobsServicer:
+class JobsServicer(object):
     """Jobs. Caller role: owner. An owner only sees the jobs whose manifest names it.
     """
 
@@ -1017,7 +1017,7 @@ def add_JobsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Jobs:
+class Jobs(object):
     """Jobs. Caller role: owner. An owner only sees the jobs whose manifest names it.
     """
 
@@ -1346,7 +1346,7 @@ class Jobs:
             _registered_method=True)
 
 
-class ArtifactsStub:
+class ArtifactsStub(object):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
     claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
@@ -1384,7 +1384,7 @@ class ArtifactsStub:
                 _registered_method=True)
 
 
-class ArtifactsServicer:
+class ArtifactsServicer(object):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
     claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
@@ -1459,7 +1459,7 @@ def add_ArtifactsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Artifacts:
+class Artifacts(object):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
     claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
@@ -1600,7 +1600,7 @@ class Artifacts:
             _registered_method=True)
 
 
-class WorkersStub:
+class WorkersStub(object):
     """The calls of workers. Caller role: worker.
     """
 
@@ -1652,7 +1652,7 @@ class WorkersStub:
                 _registered_method=True)
 
 
-class WorkersServicer:
+class WorkersServicer(object):
     """The calls of workers. Caller role: worker.
     """
 
@@ -1764,7 +1764,7 @@ def add_WorkersServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Workers:
+class Workers(object):
     """The calls of workers. Caller role: worker.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import custodian_pb2 as keyquorum__protos_dot_v1_dot_custodian__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CustodianStub:
+class CustodianStub(object):
     """The calls of a coordinator to a custodian. Caller role: coordinator.
     """
 
@@ -67,7 +67,7 @@ class CustodianStub:
                 _registered_method=True)
 
 
-class CustodianServicer:
+class CustodianServicer(object):
     """The calls of a coordinator to a custodian. Caller role: coordinator.
     """
 
@@ -156,7 +156,7 @@ def add_CustodianServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Custodian:
+class Custodian(object):
     """The calls of a coordinator to a custodian. Caller role: coordinator.
     """
 
@@ -323,7 +323,7 @@ class Custodian:
             _registered_method=True)
 
 
-class CeremoniesStub:
+class CeremoniesStub(object):
     """Ceremonies: they create, rotate, repair and destroy the seeds of several custodians. An untrusted coordinator runs
     them. All steps are idempotent. The kind of the ceremony decides which steps it has (docs/spec/ceremony.md). Caller
     role: coordinator.
@@ -387,7 +387,7 @@ class CeremoniesStub:
                 _registered_method=True)
 
 
-class CeremoniesServicer:
+class CeremoniesServicer(object):
     """Ceremonies: they create, rotate, repair and destroy the seeds of several custodians. An untrusted coordinator runs
     them. All steps are idempotent. The kind of the ceremony decides which steps it has (docs/spec/ceremony.md). Caller
     role: coordinator.
@@ -518,7 +518,7 @@ def add_CeremoniesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Ceremonies:
+class Ceremonies(object):
     """Ceremonies: they create, rotate, repair and destroy the seeds of several custodians. An untrusted coordinator runs
     them. All steps are idempotent. The kind of the ceremony decides which steps it has (docs/spec/ceremony.md). Caller
     role: coordinator.
@@ -795,7 +795,7 @@ class Ceremonies:
             _registered_method=True)
 
 
-class CustodianAdminStub:
+class CustodianAdminStub(object):
     """The calls of a custodian's own operator, on a separate listener. Caller role: operator.
     """
 
@@ -857,7 +857,7 @@ class CustodianAdminStub:
                 _registered_method=True)
 
 
-class CustodianAdminServicer:
+class CustodianAdminServicer(object):
     """The calls of a custodian's own operator, on a separate listener. Caller role: operator.
     """
 
@@ -989,7 +989,7 @@ def add_CustodianAdminServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CustodianAdmin:
+class CustodianAdmin(object):
     """The calls of a custodian's own operator, on a separate listener. Caller role: operator.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import data_notices_pb2 as keyquorum__protos_dot_v1_dot_data__notices__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class DataNoticesStub:
+class DataNoticesStub(object):
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
     coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
@@ -53,7 +53,7 @@ class DataNoticesStub:
                 _registered_method=True)
 
 
-class DataNoticesServicer:
+class DataNoticesServicer(object):
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
     coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
@@ -105,7 +105,7 @@ def add_DataNoticesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DataNotices:
+class DataNotices(object):
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
     coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
@@ -192,7 +192,7 @@ class DataNotices:
             _registered_method=True)
 
 
-class DataNoticeKeeperStub:
+class DataNoticeKeeperStub(object):
     """A custodian's store of these notices. Caller role: coordinator.
     """
 
@@ -214,7 +214,7 @@ class DataNoticeKeeperStub:
                 _registered_method=True)
 
 
-class DataNoticeKeeperServicer:
+class DataNoticeKeeperServicer(object):
     """A custodian's store of these notices. Caller role: coordinator.
     """
 
@@ -252,7 +252,7 @@ def add_DataNoticeKeeperServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DataNoticeKeeper:
+class DataNoticeKeeper(object):
     """A custodian's store of these notices. Caller role: coordinator.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import data_store_pb2 as keyquorum__protos_dot_v1_dot_data__store__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class DataStoreStub:
+class DataStoreStub(object):
     """The coordinator's store of sealed data sets (docs/spec/data-store.md). All calls are idempotent. Owners act on their
     own data sets. Workers can call Locate and Read, for the data sets of the job that they hold.
     """
@@ -83,7 +83,7 @@ class DataStoreStub:
                 _registered_method=True)
 
 
-class DataStoreServicer:
+class DataStoreServicer(object):
     """The coordinator's store of sealed data sets (docs/spec/data-store.md). All calls are idempotent. Owners act on their
     own data sets. Workers can call Locate and Read, for the data sets of the job that they hold.
     """
@@ -203,7 +203,7 @@ def add_DataStoreServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DataStore:
+class DataStore(object):
     """The coordinator's store of sealed data sets (docs/spec/data-store.md). All calls are idempotent. Owners act on their
     own data sets. Workers can call Locate and Read, for the data sets of the job that they hold.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import drills_pb2 as keyquorum__protos_dot_v1_dot_drills__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CanaryFaultsStub:
+class CanaryFaultsStub(object):
     """Injects faults into a custodian for drills. This is only possible for canary keys, and refused for all others. Faults
     are only in memory. They end after a set time, or with the process. Caller role: coordinator.
     """
@@ -53,7 +53,7 @@ class CanaryFaultsStub:
                 _registered_method=True)
 
 
-class CanaryFaultsServicer:
+class CanaryFaultsServicer(object):
     """Injects faults into a custodian for drills. This is only possible for canary keys, and refused for all others. Faults
     are only in memory. They end after a set time, or with the process. Caller role: coordinator.
     """
@@ -106,7 +106,7 @@ def add_CanaryFaultsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CanaryFaults:
+class CanaryFaults(object):
     """Injects faults into a custodian for drills. This is only possible for canary keys, and refused for all others. Faults
     are only in memory. They end after a set time, or with the process. Caller role: coordinator.
     """
@@ -193,7 +193,7 @@ class CanaryFaults:
             _registered_method=True)
 
 
-class DrillsStub:
+class DrillsStub(object):
     """Drills: they test on a canary key how the cluster handles failures, and give a signed report. Caller role: operator.
     """
 
@@ -225,7 +225,7 @@ class DrillsStub:
                 _registered_method=True)
 
 
-class DrillsServicer:
+class DrillsServicer(object):
     """Drills: they test on a canary key how the cluster handles failures, and give a signed report. Caller role: operator.
     """
 
@@ -288,7 +288,7 @@ def add_DrillsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Drills:
+class Drills(object):
     """Drills: they test on a canary key how the cluster handles failures, and give a signed report. Caller role: operator.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import firmware_drill_pb2 as keyquorum__protos_dot_v1_dot_firmware__drill__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class FirmwareDrillStub:
+class FirmwareDrillStub(object):
     """A custodian judges a simulated worker for the drill `firmware`. It releases no share and stores nothing. Only
     possible with a canary key. Caller role: coordinator.
     """
@@ -48,7 +48,7 @@ class FirmwareDrillStub:
                 _registered_method=True)
 
 
-class FirmwareDrillServicer:
+class FirmwareDrillServicer(object):
     """A custodian judges a simulated worker for the drill `firmware`. It releases no share and stores nothing. Only
     possible with a canary key. Caller role: coordinator.
     """
@@ -88,7 +88,7 @@ def add_FirmwareDrillServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class FirmwareDrill:
+class FirmwareDrill(object):
     """A custodian judges a simulated worker for the drill `firmware`. It releases no share and stores nothing. Only
     possible with a canary key. Caller role: coordinator.
     """

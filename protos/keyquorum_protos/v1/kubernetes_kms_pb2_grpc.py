@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as keyquorum__protos_dot_v1_dot_kubernetes__kms__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class KeyManagementServiceStub:
+class KeyManagementServiceStub(object):
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -51,7 +51,7 @@ class KeyManagementServiceStub:
                 _registered_method=True)
 
 
-class KeyManagementServiceServicer:
+class KeyManagementServiceServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Status(self, request, context):
@@ -98,7 +98,7 @@ def add_KeyManagementServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class KeyManagementService:
+class KeyManagementService(object):
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from keyquorum_protos.v1 import changes_pb2 as keyquorum__protos_dot_v1_dot_changes__pb2
 from keyquorum_protos.v1 import ledger_copies_pb2 as keyquorum__protos_dot_v1_dot_ledger__copies__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class LedgerCopiesStub:
+class LedgerCopiesStub(object):
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
@@ -59,7 +59,7 @@ class LedgerCopiesStub:
                 _registered_method=True)
 
 
-class LedgerCopiesServicer:
+class LedgerCopiesServicer(object):
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
@@ -123,7 +123,7 @@ def add_LedgerCopiesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LedgerCopies:
+class LedgerCopies(object):
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import operator_recovery_pb2 as keyquorum__protos_dot_v1_dot_operator__recovery__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class OperatorRecoveryStub:
+class OperatorRecoveryStub(object):
     """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
@@ -63,7 +63,7 @@ class OperatorRecoveryStub:
                 _registered_method=True)
 
 
-class OperatorRecoveryServicer:
+class OperatorRecoveryServicer(object):
     """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
@@ -138,7 +138,7 @@ def add_OperatorRecoveryServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class OperatorRecovery:
+class OperatorRecovery(object):
     """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import renewal_pb2 as keyquorum__protos_dot_v1_dot_renewal__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class RenewalsStub:
+class RenewalsStub(object):
     """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
@@ -43,7 +43,7 @@ class RenewalsStub:
                 _registered_method=True)
 
 
-class RenewalsServicer:
+class RenewalsServicer(object):
     """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
@@ -72,7 +72,7 @@ def add_RenewalsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Renewals:
+class Renewals(object):
     """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import restoration_pb2 as keyquorum__protos_dot_v1_dot_restoration__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class RestorationStub:
+class RestorationStub(object):
     """Returns a custodian to service after it was restored from a backup. Its peers confirm that its state is not outdated
     (docs/spec/backup.md). The coordinator passes on the messages, but the custodians do not trust it. Caller role:
     coordinator.
@@ -54,7 +54,7 @@ class RestorationStub:
                 _registered_method=True)
 
 
-class RestorationServicer:
+class RestorationServicer(object):
     """Returns a custodian to service after it was restored from a backup. Its peers confirm that its state is not outdated
     (docs/spec/backup.md). The coordinator passes on the messages, but the custodians do not trust it. Caller role:
     coordinator.
@@ -109,7 +109,7 @@ def add_RestorationServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Restoration:
+class Restoration(object):
     """Returns a custodian to service after it was restored from a backup. Its peers confirm that its state is not outdated
     (docs/spec/backup.md). The coordinator passes on the messages, but the custodians do not trust it. Caller role:
     coordinator.
@@ -197,7 +197,7 @@ class Restoration:
             _registered_method=True)
 
 
-class BackupsStub:
+class BackupsStub(object):
     """The backups of a custodian. It is on the listener for the custodian's own operator. Caller role: operator.
     """
 
@@ -224,7 +224,7 @@ class BackupsStub:
                 _registered_method=True)
 
 
-class BackupsServicer:
+class BackupsServicer(object):
     """The backups of a custodian. It is on the listener for the custodian's own operator. Caller role: operator.
     """
 
@@ -276,7 +276,7 @@ def add_BackupsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Backups:
+class Backups(object):
     """The backups of a custodian. It is on the listener for the custodian's own operator. Caller role: operator.
     """
 

@@ -6,7 +6,7 @@ import warnings
 from keyquorum_protos.v1 import coordinator_pb2 as keyquorum__protos_dot_v1_dot_coordinator__pb2
 from keyquorum_protos.v1 import reviews_pb2 as keyquorum__protos_dot_v1_dot_reviews__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class ReviewsStub:
+class ReviewsStub(object):
     """Carries requests for grants, held results, and the decisions about both (docs/spec/review.md). All calls are
     idempotent. Caller role: owner. An id is that of a request, or of a job whose result is held.
     """
@@ -84,7 +84,7 @@ class ReviewsStub:
                 _registered_method=True)
 
 
-class ReviewsServicer:
+class ReviewsServicer(object):
     """Carries requests for grants, held results, and the decisions about both (docs/spec/review.md). All calls are
     idempotent. Caller role: owner. An id is that of a request, or of a job whose result is held.
     """
@@ -207,7 +207,7 @@ def add_ReviewsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Reviews:
+class Reviews(object):
     """Carries requests for grants, held results, and the decisions about both (docs/spec/review.md). All calls are
     idempotent. Caller role: owner. An id is that of a request, or of a job whose result is held.
     """

@@ -6,7 +6,7 @@ import warnings
 from keyquorum_protos.v1 import custodian_pb2 as keyquorum__protos_dot_v1_dot_custodian__pb2
 from keyquorum_protos.v1 import sealing_pb2 as keyquorum__protos_dot_v1_dot_sealing__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class SealingStub:
+class SealingStub(object):
     """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
     idempotent. Caller role: owner, unless stated.
     """
@@ -69,7 +69,7 @@ class SealingStub:
                 _registered_method=True)
 
 
-class SealingServicer:
+class SealingServicer(object):
     """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
     idempotent. Caller role: owner, unless stated.
     """
@@ -156,7 +156,7 @@ def add_SealingServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Sealing:
+class Sealing(object):
     """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
     idempotent. Caller role: owner, unless stated.
     """

@@ -7,7 +7,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as keyquorum__protos_dot_v1_dot_
 from keyquorum_protos.v1 import sealing_pb2 as keyquorum__protos_dot_v1_dot_sealing__pb2
 from keyquorum_protos.v1 import services_pb2 as keyquorum__protos_dot_v1_dot_services__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -27,7 +27,7 @@ if _version_not_supported:
     )
 
 
-class ServicesStub:
+class ServicesStub(object):
     """A coordinator's calls for long-running services (docs/spec/service.md). All are idempotent.
     """
 
@@ -84,7 +84,7 @@ class ServicesStub:
                 _registered_method=True)
 
 
-class ServicesServicer:
+class ServicesServicer(object):
     """A coordinator's calls for long-running services (docs/spec/service.md). All are idempotent.
     """
 
@@ -205,7 +205,7 @@ def add_ServicesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Services:
+class Services(object):
     """A coordinator's calls for long-running services (docs/spec/service.md). All are idempotent.
     """
 

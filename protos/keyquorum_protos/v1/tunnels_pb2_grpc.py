@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import tunnels_pb2 as keyquorum__protos_dot_v1_dot_tunnels__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class TunnelsStub:
+class TunnelsStub(object):
     """Lets a coordinator call a custodian that has no open port (docs/spec/tunnels.md). Caller role: custodian.
     """
 
@@ -42,7 +42,7 @@ class TunnelsStub:
                 _registered_method=True)
 
 
-class TunnelsServicer:
+class TunnelsServicer(object):
     """Lets a coordinator call a custodian that has no open port (docs/spec/tunnels.md). Caller role: custodian.
     """
 
@@ -69,7 +69,7 @@ def add_TunnelsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Tunnels:
+class Tunnels(object):
     """Lets a coordinator call a custodian that has no open port (docs/spec/tunnels.md). Caller role: custodian.
     """
 

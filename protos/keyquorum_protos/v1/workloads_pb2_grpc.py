@@ -5,7 +5,7 @@ import warnings
 
 from keyquorum_protos.v1 import workloads_pb2 as keyquorum__protos_dot_v1_dot_workloads__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.83.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class WorkloadsStub:
+class WorkloadsStub(object):
     """The coordinator's listener for workloads (docs/spec/delegations.md). Callers need no TLS certificate.
     """
 
@@ -42,7 +42,7 @@ class WorkloadsStub:
                 _registered_method=True)
 
 
-class WorkloadsServicer:
+class WorkloadsServicer(object):
     """The coordinator's listener for workloads (docs/spec/delegations.md). Callers need no TLS certificate.
     """
 
@@ -69,7 +69,7 @@ def add_WorkloadsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Workloads:
+class Workloads(object):
     """The coordinator's listener for workloads (docs/spec/delegations.md). Callers need no TLS certificate.
     """
 

@@ -43,5 +43,7 @@ def test_no_member_is_gone(
     found = collect(ask, layout.root, tmp_path)
     for release in ("release_1", "release_2"):
         old = json.loads((DATA / release / "json_members.json").read_text())
-        gone = {line: set(members) - set(found[line]) for line, members in old.items()}
+        # The names of a worker's packages are data, and depend on its environment.
+        kept = {line: {name for name in members if "[].packages." not in name} for line, members in old.items()}
+        gone = {line: members - set(found[line]) for line, members in kept.items()}
         assert {line: members for line, members in gone.items() if members} == {}, release
