@@ -68,7 +68,10 @@ def install(arguments: Sequence[str], python: str = sys.executable) -> bool:
     if variables is not None and (find_spec("uv") or _install_uv()):
         uv = [sys.executable, "-m", "uv", "--quiet", "--no-config", "--no-python-downloads", "pip", "install"]
         uv += ["--python", python, "--link-mode", "copy", "--no-sources", "--no-deps"]
-        if subprocess.call([*uv, *arguments], env=os.environ | variables) == 0:
+        # uv would require hashes of constraints too. Each entry of our locks has hashes, and nothing else is installed.
+        hashes = "--verify-hashes" if "UV_CONSTRAINT" in variables else "--require-hashes"
+        uv += [hashes if argument == "--require-hashes" else argument for argument in arguments]
+        if subprocess.call(uv, env=os.environ | variables) == 0:
             return True
         print("uv failed, so pip installs the packages", file=sys.stderr)
     return _with_pip(arguments, python)
