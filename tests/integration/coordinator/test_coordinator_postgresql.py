@@ -100,6 +100,31 @@ async def test_a_server_that_says_nothing_delays_only_those_who_ask_it(
     assert (await scene.jobs.get(JOB.job_id)).state == "submitted"
 
 
+@pytest.mark.parametrize("request_kind", ["execute", "executemany", "fetchmany", "commit", "rollback"])
+async def test_each_kind_of_request_ends_without_an_answer(scene, monkeypatch, request_kind):
+    def ask():
+        with scene.database.engine.connect() as connection:
+            driver = connection.connection.dbapi_connection
+            with driver.cursor("rows") as rows:
+                rows.execute("SELECT 1")
+                requests = {
+                    "execute": lambda: driver.execute("SELECT 1"),
+                    "executemany": lambda: driver.cursor().executemany("SELECT %s", [(1,), (2,)]),
+                    "fetchmany": rows.fetchmany,
+                    "commit": driver.commit,
+                    "rollback": driver.rollback,
+                }
+                monkeypatch.setattr(engines, "_ANSWER_SECONDS", 0.1)
+                scene.wire.speaks.clear()
+                with pytest.raises(driver.OperationalError, match="did not answer"):
+                    requests[request_kind]()
+            assert driver.broken
+            connection.invalidate()
+
+    await asyncio.to_thread(ask)
+    scene.wire.speaks.set()
+
+
 async def test_writes_of_several_coordinators_take_turns(scene: Scene) -> None:
     """Each reads and then changes the same row. None of the changes may get lost."""
     await scene.jobs.submit(JOB)
