@@ -37,7 +37,7 @@ from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
-from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, parse_operators
+from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, parse_operators, peek_roster
 from keyquorum_gpu_worker.evidence import Collection, EvidenceSource
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.evidence.service_tokens import ServiceTokens
@@ -151,12 +151,13 @@ def load_tls(config: WorkerConfig) -> TlsFiles:
     return files
 
 
-def load_roster(config: WorkerConfig, clock: Callable[[], float] = time.time) -> Roster:
+def load_roster(config: WorkerConfig, clock: Callable[[], float] = time.time, *, ended: bool = False) -> Roster:
     """Read the roster and verify the signatures of the operators that this worker trusts. Raises the errors of
-    :func:`open_roster`, also for an expired roster."""
+    :func:`open_roster`, also for an expired roster unless it may have ``ended``."""
     operators, threshold = parse_operators(read_bytes(config.operators, "operators file"))
     envelope = read_bytes(config.roster, "the roster", 2 * MAX_ROSTER)
-    return open_roster(envelope, operators, threshold, int(clock()), cluster=config.cluster)
+    now = min(int(clock()), peek_roster(envelope).expires_at - 1) if ended else int(clock())
+    return open_roster(envelope, operators, threshold, now, cluster=config.cluster)
 
 
 def sources_in(sections: bytes, directory: Path) -> Collection:

@@ -302,6 +302,8 @@ class Worker:
 
     async def _refresh(self) -> None:
         """Use the newest roster. Raises the errors of :meth:`RosterInUse.refresh`; no job is then claimed."""
+        if self._rosters.has_ended:
+            await self._newest_roster("")
         await asyncio.to_thread(self._rosters.refresh)
         self._warnings.look([own_expiry(self._tls), *roster_expiries(self._rosters.current)[:1]], int(time.time()))
 

@@ -70,6 +70,8 @@ class Leasing:
 
     async def fetch(self, wanted: str) -> bytes:
         """Set :attr:`manifest` and :attr:`binding`. Returns the encrypted bundle, which is not verified yet."""
+        if self._rosters.has_ended:
+            await self._follow_roster()
         answer = await self.link.unary(self._stub.Fetch, pb.FetchServiceRequest(service=wanted))
         job = part(answer, lambda each: each.job)
         self.manifest, self.binding = open_service(to_verify(job).manifest, wanted)

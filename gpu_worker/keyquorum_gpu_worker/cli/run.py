@@ -102,7 +102,7 @@ def _check_folder(directory: Path) -> None:
     from keyquorum_gpu_worker.config import load_config, load_roster, load_tls
 
     config = load_config(directory)
-    load_roster(config)
+    load_roster(config, ended=True)
     load_tls(config)
 
 

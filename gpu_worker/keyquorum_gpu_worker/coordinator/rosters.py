@@ -41,6 +41,9 @@ class RosterInUse:
     """The worker's roster. It never goes back to an older version. Raises the errors of :func:`load_roster`.
 
     ``inherited`` is the roster that another process of this worker has verified. It can be newer than the file.
+
+    A roster that has ended serves only to reach the coordinator and to verify its successor. Before any other use, call
+    :meth:`refresh` or :meth:`require_not_ended`.
     """
 
     def __init__(
@@ -50,7 +53,7 @@ class RosterInUse:
         self._clock = clock
         self._on_disk = inherited is None
         self._ask_board()
-        self.current: Roster = inherited or load_roster(config, clock)
+        self.current: Roster = inherited or load_roster(config, clock, ended=True)
         self._offered, self._offered_at = 0, 0.0
 
     @property
@@ -60,10 +63,14 @@ class RosterInUse:
         is_recent = 0 <= self._clock() - self._offered_at < _OFFER_SECONDS
         return max(self.current.version, self._offered if is_recent else 0)
 
+    @property
+    def has_ended(self) -> bool:
+        return self._clock() >= self.current.expires_at
+
     def refresh(self) -> None:
         """Read the file again. Raises the errors of :func:`load_roster`, and :class:`RefusedError` (``ROSTER``) if it
         was replaced by an older one, or by another cluster's."""
-        if self._clock() >= self.current.expires_at:  # the worker then makes no call that could bring the next one
+        if self.has_ended:
             self._ask_board()
         try:
             found = load_roster(self._config, self._clock)

@@ -11,7 +11,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.config import load_config
+from keyquorum_gpu_worker.config import load_config, load_roster
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
@@ -154,3 +154,31 @@ async def test_a_roster_on_disk_needs_the_cluster_id_in_use(tmp_path, pilot):
     rosters.follow(sign_roster(later, [cluster.operator]))
     rosters.refresh()
     assert rosters.current == later
+
+
+@pytest.mark.parametrize("successor", ["signed", "forged", "ended", "none"])
+async def test_a_worker_that_was_off_while_its_roster_ended_claims_only_with_the_next_one(tmp_path, successor):
+    cluster = FakeCluster()
+    await cluster.start()
+    config = load_config(cluster.worker_dir(tmp_path))
+    now = int(time.time())
+    ended = dataclasses.replace(cluster.roster, issued_at=now - 200, expires_at=now - 100)
+    config.roster.write_bytes(sign_roster(ended, [cluster.operator]))
+    if successor != "none":
+        dated = ended if successor == "ended" else cluster.roster
+        cluster.roster = dataclasses.replace(dated, version=2, previous=ended.digest)
+    if successor == "forged":
+        cluster.roster_signer = Identity.generate()
+    cluster.submit({"main.py": b""})
+    worker = Worker(config)
+    try:
+        if successor == "signed":
+            await worker.claim()
+            assert load_roster(config) == worker.roster == cluster.roster
+        else:
+            with pytest.raises(RefusedError, match="the roster has expired"):
+                await worker.claim()
+            assert "Claim" not in cluster.calls
+    finally:
+        await worker.close()
+        await cluster.stop()
