@@ -108,6 +108,21 @@ async def test_two_jobs_at_two_coordinators_do_not_block_each_other(running, com
     assert ran == jobs
 
 
+async def test_a_worker_for_one_job_can_share_its_name_with_a_worker_of_the_queue(running, owner, alice, worker):
+    job = await ready(owner, alice, 2)
+    from_queue = asyncio.ensure_future(ask(worker, 10))
+    named = await ask(worker, job=job)
+    assert (named.rank, (await from_queue).rank) == (0, 1)
+    assert await proceeds(worker, named)
+
+
+async def test_a_worker_of_the_queue_leaves_others_with_its_name_their_ranks(running, owner, alice, worker):
+    job = await ready(owner, alice, 2)
+    ranks = await asyncio.gather(ask(worker, job=job), ask(worker, job=job))
+    assert (await refusal(ask(worker, 0))).reason is Reason.NOT_FOUND
+    assert [await proceeds(worker, rank) for rank in ranks] == [True, True]
+
+
 async def test_workers_for_one_job_can_share_a_name_and_a_spare_replaces_a_lost_one(running, owner, alice, worker):
     job = await ready(owner, alice, 2)
     assert (await refusal(ask(worker, 0, job))).details["nodes"] == "2"

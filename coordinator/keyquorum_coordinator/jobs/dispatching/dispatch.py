@@ -219,7 +219,7 @@ class Dispatcher:
 
     def _asks_for(self, worker: str, job_id: str) -> bool:
         waits = not all(future.done() for future in self._waiting.get(worker, []))
-        return waits and job_id not in self.workers.hear(worker).jobs
+        return waits and self.workers.hear(worker).asks_for(job_id)
 
     def _offer(self, job: Queued, free: dict[str, WorkerRecord], offers: dict[str, list[Queued]], now: float) -> None:
         """Offer the free workers to a job on several machines. Those that are kept for it leave ``free``."""
@@ -227,7 +227,7 @@ class Dispatcher:
         if held_up is not None and now < held_up.until:
             return
         able = [each for each in self.workers.live() if not each.why_not(job.job_id, job.needs, now)]
-        waiting = [each for each in able if each.name in free and job.job_id not in each.jobs]
+        waiting = [each for each in able if each.name in free and each.asks_for(job.job_id)]
 
         def cost(record: WorkerRecord) -> tuple[bool, int, str]:
             return record.room is not None and not record.room.fits(job.needs), record.machine.gpus or 0, record.name

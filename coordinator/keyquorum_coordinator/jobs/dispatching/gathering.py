@@ -27,7 +27,9 @@ LOOK_SECONDS: Final = 0.5
 """How often a coordinator whose workers have made offers looks whether another one has started a job with them."""
 _OFFER_SECONDS: Final = 4
 _MOST_JOBS: Final = 256
-_LEFT: Final = seats.at_work().where(SeatRow.worker == bindparam("worker"), SeatRow.job_id.not_in(bindparam("running")))
+_LEFT: Final = seats.at_work().where(
+    SeatRow.worker == bindparam("worker"), SeatRow.instance == "", SeatRow.job_id.not_in(bindparam("running"))
+)
 _ANY_LEFT: Final = _LEFT.limit(1)
 
 

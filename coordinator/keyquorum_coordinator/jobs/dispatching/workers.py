@@ -82,6 +82,10 @@ class WorkerRecord:
     def paused(self, now: float) -> bool:
         return self.fault is not None and now < self.fault.until
 
+    def asks_for(self, job_id: str) -> bool:
+        """Whether it would take this job from the queue. :attr:`jobs` also has those of others with its name."""
+        return self.asking and (self.room is None or job_id not in self.room.running)
+
     def refusals(self, job_id: str, quorum: Quorum) -> dict[str, KeyquorumError]:
         """The refusals that left the worker without a key, by custodian. Empty if it got one."""
         answers = self.jobs.get(job_id, {})

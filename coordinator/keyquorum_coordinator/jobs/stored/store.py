@@ -33,6 +33,7 @@ from keyquorum_coordinator.jobs.stored.states import (
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, EventRow, JobRow
 from keyquorum_coordinator.storage.plain import Statements, marks, within
+from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_coordinator.storage.rows import add_row, by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.statements import Opening
@@ -55,7 +56,14 @@ _IF_READY = (
     .where(JobRow.job_id == bindparam("job"), JobRow.state == JobState.READY, JobRow.not_after > bindparam("now"))
     .with_for_update(skip_locked=True)
 )
-_LEFT = (JobRow.worker == bindparam("worker")) & JobRow.state.in_(HELD) & JobRow.job_id.not_in(bindparam("running"))
+# A rank of a worker that was started for its job never belongs to the queue's worker of the same name.
+_LED_BY_NAMED = select(SeatRow.job_id).where(SeatRow.rank == 0, SeatRow.instance != "")
+_LEFT = (
+    (JobRow.worker == bindparam("worker"))
+    & JobRow.job_id.not_in(_LED_BY_NAMED)
+    & JobRow.state.in_(HELD)
+    & JobRow.job_id.not_in(bindparam("running"))
+)
 _ANY_LEFT = select(JobRow.job_id).where(_LEFT).limit(1)
 _HELD = marks(len(HELD))
 _ANYTHING = (
