@@ -46,11 +46,11 @@ _LONGEST_SCHEDULE = 366 * 86400
 class DrillSettings:
     """The table ``[drills]``. ``key`` is the canary key of scheduled drills, and the default for others.
 
-    ``classification`` is that of the drills' requests, for policies. ``schedule`` has the seconds between two drills of
-    each kind."""
+    ``classification`` is that of the drills' requests, for policies. If it is empty, each drill finds one. ``schedule``
+    has the seconds between two drills of each kind."""
 
     key: str = ""
-    classification: str = "public"
+    classification: str = ""
     schedule: Mapping[str, int] = field(default_factory=dict)
 
 
@@ -230,8 +230,9 @@ def _drills(fields: Fields) -> DrillSettings:
     key = fields.text("key", max_length=64) if "key" in fields else ""
     if key:
         names.check(names.KEY_ID, key, "key id")
-    classification = fields.text("classification", max_length=32) if "classification" in fields else "public"
-    names.check(_CLASSIFICATION, classification, "classification")
+    classification = fields.text("classification", max_length=32) if "classification" in fields else ""
+    if "classification" in fields:
+        names.check(_CLASSIFICATION, classification, "classification")
     schedule: dict[str, int] = {}
     if "schedule" in fields:
         table = fields.object("schedule")

@@ -296,6 +296,7 @@ class CoordinatorServer:
                 withdrawals=self.withdrawals,
                 outbox=self.outbox,
                 decide=policy.check_submission,
+                classifications=policy.classifications,
                 clock=clock,
             )
         )

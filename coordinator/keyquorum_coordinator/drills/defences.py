@@ -186,7 +186,7 @@ class _Forger:
             subjects=(manifests.Subject("drill", hashlib.sha256(b"keyquorum drill").hexdigest()),),
             key_id=drill.key_id,
             epoch=drill.epoch,
-            classification=drill.tools.classification,
+            classification=drill.tools.prober.classification,
             export_control="",
             regions=("drill",),
             evidence_types=("sev-snp",),

@@ -102,7 +102,7 @@ _log = logger()
 @dataclass(frozen=True, slots=True)
 class Circumstances:
     """The parts of the coordinator that drills use. ``keys`` is the drill identity, or None. ``decide`` is the
-    coordinator's policy."""
+    coordinator's policy, and ``classifications`` lists those that it names."""
 
     name: str
     keys: LoadedKeys | None
@@ -118,6 +118,7 @@ class Circumstances:
     withdrawals: Withdrawals
     outbox: Outbox
     decide: Callable[[JobFacts], Decision]
+    classifications: Callable[[], list[str]]
     clock: Callable[[], float]
     deadline: float = _DEADLINE
 
@@ -406,6 +407,12 @@ class Drills:
         self._with.outbox.wake()
         return envelope
 
+    def _classifications(self) -> list[str]:
+        """The classifications that a drill tries, in this order. This blocks."""
+        if self.settings.classification:
+            return [self.settings.classification]
+        return list(dict.fromkeys(["public", *self._with.classifications()]))
+
     def _tools(self, keys: LoadedKeys) -> Tools:
         around = self._with
         roster = around.fanout.roster
@@ -437,7 +444,7 @@ class Drills:
             releases,
             around.outbox,
             around.decide,
-            self.settings.classification,
+            self._classifications,
             around.clock,
         )
         return Tools(
@@ -450,7 +457,6 @@ class Drills:
             withdrawals=around.withdrawals,
             sequencer=around.sequencer,
             another=another,
-            classification=self.settings.classification,
             deadline=around.deadline,
             clock=around.clock,
         )

@@ -19,7 +19,7 @@ from keyquorum_coordinator.jobs.releasing.releases import Releases
 from keyquorum_coordinator.jobs.stored.leaves import denial_of_release
 from keyquorum_coordinator.ledger.outbox import Outbox
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.errors import KeyquorumError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.leaves.types import custodian_seat
 from keyquorum_core.operators.roster import Roster
@@ -39,6 +39,7 @@ LIFETIME = 600
 SKEW = 120
 _PURPOSE = "data"
 _NAME = "drill"
+_DENIALS = (Reason.POLICY, Reason.APPROVAL)
 
 
 class Derived:
@@ -82,7 +83,10 @@ class Probe:
 
 
 class Prober:
-    """Runs probes. ``decide`` is the coordinator's own policy, which raises for a request that it denies."""
+    """Runs probes. ``decide`` is the coordinator's own policy, which raises for a request that it denies.
+
+    A drill keeps the first of ``classifications`` with which any custodian serves it. So a custodian whose policy
+    differs from the others' still fails the drill."""
 
     def __init__(
         self,
@@ -92,7 +96,7 @@ class Prober:
         releases: Releases,
         outbox: Outbox,
         decide: Callable[[JobFacts], Decision],
-        classification: str,
+        classifications: Callable[[], list[str]],
         clock: Callable[[], float],
     ) -> None:
         self._keys = keys
@@ -101,7 +105,8 @@ class Prober:
         self._releases = releases
         self._outbox = outbox
         self._decide = decide
-        self._classification = classification
+        self._classifications = classifications
+        self.classification = ""
         self._clock = clock
 
     async def probe(self, key_id: str, epoch: int, known: Derived | None = None) -> Probe:
@@ -109,7 +114,30 @@ class Prober:
 
         ``known`` is the key from an earlier probe, whose key check shows whether this one is right. Raises the errors
         of the ledger and of the coordinator's own policy. Custodians' refusals are in the result."""
-        request = self._request(key_id, epoch)
+        if self.classification:
+            return await self._ask(key_id, epoch, known, self.classification)
+        refused: list[Probe] = []
+        denials: list[KeyquorumError] = []
+        for classification in await asyncio.to_thread(self._classifications):
+            try:
+                probe = await self._ask(key_id, epoch, known, classification)
+            except KeyquorumError as error:
+                if error.reason not in _DENIALS:
+                    raise
+                denials.append(error)
+                continue
+            if probe.served:
+                self.classification = classification
+                return probe
+            if not any(error.reason in _DENIALS for error in probe.failed.values()):
+                return probe
+            refused.append(probe)
+        if refused:
+            return refused[0]
+        raise denials[-1]
+
+    async def _ask(self, key_id: str, epoch: int, known: Derived | None, classification: str) -> Probe:
+        request = self._request(key_id, epoch, classification)
         envelope = await asyncio.to_thread(sign_key_request, request, self._keys.identity)
         admitted = await asyncio.to_thread(
             admit_key_request,
@@ -176,14 +204,14 @@ class Prober:
                 denial = denial_of_release(document, leaf.manifest_sha256, leaf.job_id, intent, seat, error, now)
                 await self._outbox.write(denial, denial.intent_sha256, seat)
 
-    def _request(self, key_id: str, epoch: int) -> KeyRequest:
+    def _request(self, key_id: str, epoch: int, classification: str) -> KeyRequest:
         now = int(self._clock())
         return KeyRequest(
             key_id=key_id,
             epoch=epoch,
             purpose=_PURPOSE,
             name=_NAME,
-            classification=self._classification,
+            classification=classification,
             export_control="",
             owner=self._keys.name,
             owner_identity=self._keys.identity.public,

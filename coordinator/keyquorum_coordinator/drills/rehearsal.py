@@ -72,7 +72,6 @@ class Tools:
     withdrawals: Withdrawals
     sequencer: Sequencer
     another: Callable[[], tuple[Fanout, Ceremonies]]
-    classification: str
     deadline: float
     clock: Callable[[], float]
 

@@ -254,6 +254,12 @@ class CoordinatorPolicy:
                 found[name] = f"{error.reason}: {error.message}"
         return found
 
+    def classifications(self) -> list[str]:
+        """The classifications that the policy names. Raises as :meth:`PolicySeat.in_force`."""
+        with self._lock:
+            engine, _ = self._seat.in_force()
+        return [name for name in named_classifications(engine.policies, ANY)[:MAX_CLASSIFICATIONS] if name != ANY]
+
     def check_submission(self, job: JobFacts) -> Decision:
         """Decide whether a job may be submitted. Raises as :meth:`PolicySeat.decide`, and ``STORAGE``."""
         with self._lock:

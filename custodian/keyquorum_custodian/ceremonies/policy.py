@@ -4,7 +4,7 @@ operators signed and approved it.
 The policies decide about these actions:
 
 - ``rotate``, on the epoch before, for every new epoch after a key's first one
-- ``destroy``, for every destruction
+- ``destroy``, for every destruction, except that of a canary's retired epoch by its own schedule
 - ``enrol``, for each custodian that would hold the key and did not before: as a replacement, or in a new committee
 
 They are not asked about a key's first epoch or about a repair: neither ends an epoch nor gives a custodian new rights.
@@ -65,6 +65,9 @@ class OwnPolicy:
             self._check_end("rotate", plan, plan.epoch - 1 if ended is None else ended.plan.epoch, ended, operators)
         elif plan.kind is Kind.DESTROY:
             certified = self._certificate(self._seat.keystore.epoch(plan.key_id, plan.epoch))
+            # A canary protects nothing, and each drill retires epochs. Only the certificate says that a key is one.
+            if plan.ordered_by is OrderedBy.POLICY and certified is not None and certified.plan.policy.canary:
+                return
             self._check_end("destroy", plan, plan.epoch, certified, operators)
 
     def _before(self, plan: CeremonyPlan) -> EpochCertificate | None:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from keyquorum_core.attestation.appraisal import Appraisal
@@ -582,6 +582,9 @@ class Gate:
         """This custodian's own policies permit this release now. ``logged=True``: an earlier check found it in the
         ledger."""
         facts = case.verified.facts
+        if case.appraisal is None and case.epoch.policy.canary:
+            # A drill's job runs nowhere. For its owner, it counts like a key request, which names none of these.
+            facts = replace(facts, regions=(), evidence_types=(), unprepared=(), purposes=facts.purposes or ("data",))
         case.decision = self._policy.check_recipient(
             facts, case.appraisal, logged=True, approvals=lambda people: self._approvers(case).among(facts, people)
         )

@@ -20,6 +20,7 @@ from keyquorum_custodian.backup.create import write_epoch
 from keyquorum_custodian.drills.faults import MAX_SECONDS, FaultKind, faults_of
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.trust.owners import add_owner
+from tests.support import policies
 from tests.support.ceremonies import Destroy, Make, Rebuild
 from tests.support.ledger import MemoryLog
 from tests.support.scenes.canary import CANARY, DRILL, REAL, CanaryScene
@@ -283,3 +284,19 @@ def test_a_canary_s_leaf_over_another_key_s_manifest_is_refused_like_any_other(s
     request = scene.request(REAL)
     claimed = dataclasses.replace(request, leaf=request.leaf.replace(REAL.encode(), CANARY.encode()))
     refusal(Reason.LEAF, node.gate.release, claimed)
+
+
+@pytest.mark.parametrize(
+    ("condition", "refused"), [("resource.regions.isEmpty()", [REAL]), ('resource.owner != "drill"', [CANARY])]
+)
+def test_only_a_drill_s_job_is_judged_like_a_key_request(
+    scene: CanaryScene, node: Node, condition: str, refused: list[str]
+) -> None:
+    text = f'@id("own") permit (principal, action == Action::"release", resource) when {{ {condition} }};'
+    signers = [scene.committee.operator.identity]
+    node.bulletins.accept(
+        policies.bundle(signers, custodians=[LIAR], text=text, version=2, issued_at=int(scene.clock()))
+    )
+    for key_id in (CANARY, REAL):
+        _, refusals = scene.release(scene.request(key_id), key_id)
+        assert [error.reason for error in refusals.values()] == ([Reason.POLICY] if key_id in refused else [])

@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import re
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import grpc.aio
 import pytest
 
+from keyquorum.admin.inbox.declaration import read_declaration
+from keyquorum.admin.operators.policies import SETS, compile_set
 from keyquorum_coordinator.drills.engine import Drills
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_core.drill_report import FULL, KINDS, DrillOutcome, DrillReport
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.joining.words import words_of
 from keyquorum_core.leaves.types import Drill, parse_leaf
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_protos.v1 import drills_pb2 as pb
+from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.rpc.errors import from_rpc_error
+from tests.support import policies
 from tests.support.scenes.drilling import CANARY, REAL, DrillScene, drill_documents, open_drills
 from tests.support.scenes.ledger_log import all_leaves
 
@@ -41,7 +50,42 @@ def failures(report: DrillReport) -> list[str]:
     ]
 
 
+def checklist_policy() -> dict[str, str]:
+    page = (Path(__file__).parents[3] / "docs/guides/setup/production.md").read_text()
+    declared = page.split("```yaml\n")[1].split("```")[0]
+    words = words_of("0" * 64)
+    return dict(read_declaration(re.sub(r"WORDS-OF-\S+", words, declared).encode()).policies)
+
+
+def install(scene: DrillScene, files: dict[str, str], version: int, names: tuple[str, ...] = ()) -> None:
+    """Give these custodians, or else all nodes, the policy and empty lists."""
+    committee = scene.committee
+    signers = [committee.operator.identity]
+    folders = {(name,): committee.directory(name) for name in names or committee.ids}
+    if not names:
+        folders[()] = scene.running.config.directory
+    now = int(time.time())
+    for custodians, folder in folders.items():
+        bundle = policies.bundle(signers, custodians=custodians, text="\n".join(files.values()), version=version)
+        replace_file(folder / "bulletins/policy.json", bundle)
+        for kind in LIST_KINDS.values():
+            empty = Bulletin(committee.cluster, kind, version, now - 60, now + 3600, {"entries": []})
+            replace_file(folder / f"bulletins/{kind}.json", sign_bulletin(empty, signers))
+
+
+async def test_drills_pass_with_each_published_policy_unless_a_custodian_has_another(scene: DrillScene) -> None:
+    for version, files in enumerate([checklist_policy(), *map(compile_set, SETS)], 2):
+        install(scene, files, version)
+        for kind in ("forged-evidence", "rotation"):  # together, they ask the policies all that a full drill asks
+            report = await scene.drill(kind)
+            assert report.outcome is DrillOutcome.PASSED, (list(files), report.parts[0].cause, failures(report))
+    install(scene, compile_set("research-open"), 9, ("ch-1",))
+    (failure,) = failures(await scene.drill("rotation"))
+    assert "ch-1: POLICY" in failure
+
+
 async def test_a_full_drill_passes_and_leaves_everything_as_it_was(scene: DrillScene) -> None:
+    install(scene, compile_set("export-controlled"), 2)
     before = scene.root(1, key_id=REAL)
     report = await scene.drill(FULL, documents=drill_documents(scene.committee, scene.keys))
     assert not failures(report)

@@ -159,6 +159,18 @@ def test_no_operator_s_approval_makes_up_for_a_policy_that_denies(committee: Com
     destroy.propose_one(ME)
 
 
+def test_only_a_canary_is_erased_on_schedule_without_a_permit(
+    committee: Committee, install: Install, clock: Clock
+) -> None:
+    committee.generate("drills", policy=KeyPolicy(canary=True))
+    Make.rotate(committee, "drills").activate()
+    clock.now += POLICY.retain_seconds
+    install(rules("destroy", "context.operator_count >= 2"))
+    denied(Destroy(committee, KEY, 1, ordered_by=OrderedBy.POLICY).propose_one, ME)
+    denied(Destroy(committee, "drills", 1).propose_one, ME)
+    Destroy(committee, "drills", 1, ordered_by=OrderedBy.POLICY).propose_one(ME)
+
+
 def test_policies_are_asked_again_before_seeds_are_erased(committee: Committee, install: Install) -> None:
     destroy = Destroy(committee, KEY, 1).approve().propose()
     install(rules("rotate", "true"))
