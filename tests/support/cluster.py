@@ -10,14 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import keyquorum
-from keyquorum.admin.operators.policies import compile_set
 from keyquorum_core.crypto.keywrap import MIN_MEMLIMIT, load_keys, save_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import CLUSTER, CONTROLS, REGION, SERVICES, Layout, create
-from tests.support import forked
+from keyquorum_local.layout import CLUSTER, REGION, Layout, create, policy_files
 from tests.support.vendor import development_vendor
 
 KEY = "e2e"
@@ -38,10 +36,7 @@ class Running:
 
 def lay_out(root, **committee):
     """Create the folders of a local cluster, like :func:`keyquorum_local.layout.create` but faster."""
-    layout = create(root, spawn=forked.Popen, make_vendor=lambda now: development_vendor(), **committee)
-    for name in ("alice", "ops"):
-        make_quick_to_open(layout.root / f"{name}.key.json", layout.owner_passphrase.read_text())
-    return layout
+    return create(root, temporary=True, make_vendor=lambda now: development_vendor(), **committee)
 
 
 def make_quick_to_open(key_file, passphrase):
@@ -85,7 +80,7 @@ def deciding(running: Running, operator: Identity, text: str, *names: str) -> It
         for name in names:
             file = running.layout.custodian(name) / "bulletins" / "policy.json"
             last = peek_bulletin(file.read_bytes())
-            files = {**compile_set(CONTROLS), "services.cedar": SERVICES, **extra}
+            files = {**policy_files(), **extra}
             body = PolicyBundle.make("custodian", (name,), files).body()
             now = int(time.time())
             bulletin = Bulletin(

@@ -7,7 +7,8 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict
 from pathlib import Path
 from types import FrameType
 from typing import Annotated
@@ -110,6 +111,10 @@ def up(
         Path, typer.Option("--dir", help="Folder for the cluster's files. It is created if it is missing.")
     ] = Path("keyquorum-cluster"),
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object when the cluster is ready.")] = False,
+    workers: Annotated[
+        int | None,
+        typer.Option(min=1, max=16, metavar="N", help="Number of workers. Default: as at the last start, or 1."),
+    ] = None,
     stop_names: Annotated[
         list[str] | None,
         typer.Option(
@@ -128,15 +133,18 @@ def up(
 ) -> None:
     """Run a cluster on this machine until you press Ctrl-C.
 
-    Prints the settings for `keyquorum` commands in another terminal. The files stay in the folder: run the command
-    again to continue with the same cluster. To try a failure, use --stop and --start with the same --dir, or kill a
-    process. The others keep running.
+    Prints how the cluster differs from production, and the settings for `keyquorum` commands in another terminal. The
+    files stay in the folder: run the command again to continue with the same cluster. To try a failure, use --stop and
+    --start with the same --dir, or kill a process. The others keep running.
     """
     with _all_roles():
         from keyquorum_local.cluster import Cluster
         from keyquorum_local.control import LOOK_SECONDS, Supervisor, supervising
-        from keyquorum_local.layout import create, open_layout
+        from keyquorum_local.differences import differences
+        from keyquorum_local.layout import create, open_layout, set_workers
 
+    if workers and (new_owners or stop_names or start_names):
+        raise typer.BadParameter("it cannot be used with --stop, --start or --add-owner", param_hint="--workers")
     if new_owners and (stop_names or start_names):
         raise typer.BadParameter("it cannot be used with --stop or --start", param_hint="--add-owner")
     if new_owners:
@@ -153,7 +161,7 @@ def up(
             console.print(_plain(text))
 
     known = (directory / "cluster.json").is_file()
-    layout = open_layout(directory) if known else create(directory, step=step)
+    layout = open_layout(directory) if known else create(directory, workers=workers or 1, step=step)
     stop = threading.Event()
 
     def end(number: int, frame: FrameType | None) -> None:
@@ -161,16 +169,26 @@ def up(
 
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, end)
-    with supervising(layout), Cluster(layout, step=step) as cluster:
+    with supervising(layout), ExitStack() as running:
+        if known and workers:
+            layout = set_workers(layout, workers, step=step)
+        cluster = running.enter_context(Cluster(layout, step=step))
+        unlike_production = differences(layout)
         facts = {
             "profile": str(layout.profile),
             "passphrase_file": str(layout.owner_passphrase),
             "logs": str(layout.logs),
             "processes": {process.name: process.pid for process in cluster.processes},
+            "differences": [asdict(difference) for difference in unlike_production],
         }
         if as_json:
             typer.echo(json.dumps({"ready": True, **facts}))
         else:
+            console.print("\n[bold]This cluster differs from production.[/] Never use it with real data.\n")
+            table = Table("setting", "here", "in production", box=None, padding=(0, 2, 0, 0))
+            for difference in unlike_production:
+                table.add_row(difference.setting, _plain(difference.local), difference.production)
+            console.print(table)
             console.print("\n[bold]The cluster is ready.[/] Run these commands in another terminal:\n")
             typer.echo(f"export KEYQUORUM_PROFILE={layout.profile}")
             typer.echo(f'export KEYQUORUM_PASSPHRASE="$(cat {layout.owner_passphrase})"')

@@ -21,7 +21,7 @@ from typing import Any, Self
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.times import duration
-from keyquorum_local.layout import WORKER, Layout, Spawn, program
+from keyquorum_local.layout import Layout, Spawn, program
 
 __all__ = ["Cluster", "Process"]
 
@@ -31,7 +31,7 @@ _STOP_SECONDS = 15.0
 
 @dataclass(slots=True)
 class Process:
-    """The process of a custodian, the coordinator or the worker. ``ready`` is the JSON line that it printed."""
+    """The process of a custodian, the coordinator or a worker. ``ready`` is the JSON line that it printed."""
 
     name: str
     command: list[str]
@@ -129,8 +129,12 @@ class Cluster:
         self._step = step
         self.custodians = {name: self._custodian(name) for name, _ in layout.custodians}
         self.coordinator = self._process("coordinator", "keyquorum-coordinator", "serve", layout.coordinator)
-        self.worker = self._process(WORKER, "keyquorum-worker", "run", layout.worker)
-        self.worker.ends_with = signal.SIGINT  # after SIGTERM, it would first complete its job
+        self.worker, *self.other_workers = (self._worker(name, folder) for name, folder in layout.workers.items())
+
+    def _worker(self, name: str, directory: Path) -> Process:
+        process = self._process(name, "keyquorum-worker", "run", directory)
+        process.ends_with = signal.SIGINT  # after SIGTERM, it would first complete its job
+        return process
 
     def _process(self, name: str, script: str, verb: str, directory: Path, **environment: str) -> Process:
         inherited = {key: value for key, value in os.environ.items() if not key.startswith("KEYQUORUM_")}
@@ -145,7 +149,7 @@ class Cluster:
 
     @property
     def processes(self) -> list[Process]:
-        return [*self.custodians.values(), self.coordinator, self.worker]
+        return [*self.custodians.values(), self.coordinator, self.worker, *self.other_workers]
 
     def start(self, processes: Iterable[Process] | None = None) -> None:
         """Starts the processes at the same time and waits for each. If one fails, stops all of them."""

@@ -66,12 +66,12 @@ def run(
     """
     folder = job or example()
     if root is not None:
-        return _run(folder, root, step)
+        return _run(folder, root, step, temporary=False)
     with tempfile.TemporaryDirectory(prefix="keyquorum-demo-") as scratch:
-        return _run(folder, Path(scratch) / "cluster", step)
+        return _run(folder, Path(scratch) / "cluster", step, temporary=True)
 
 
-def _run(folder: Path, root: Path, step: Callable[[str], None]) -> Demonstration:
+def _run(folder: Path, root: Path, step: Callable[[str], None], *, temporary: bool) -> Demonstration:
     out = Demonstration()
     started = time.monotonic()
 
@@ -80,7 +80,7 @@ def _run(folder: Path, root: Path, step: Callable[[str], None]) -> Demonstration
         out.timings_ms[name] = round((now - since) * 1000)
         return now
 
-    layout: Layout = create(root, step=step)
+    layout: Layout = create(root, step=step, temporary=temporary)
     at = lap("set_up", started)
     with Cluster(layout, step=step) as cluster:
         at = lap("start", at)

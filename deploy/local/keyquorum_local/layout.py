@@ -1,6 +1,6 @@
 """Creates the files of the local cluster, and knows their paths.
 
-It does the steps that operators do by hand (docs/guides/setup/install.md): it runs ``init`` for each role, makes a
+It does the steps that operators do by hand (docs/guides/setup/install.md): it initialises each node, makes a
 signed roster from the enrolment cards, and copies the roster, the owners' keys and the reference values to where they
 are needed.
 """
@@ -20,9 +20,12 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
+
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.policies import load_source, sign_policy
+from keyquorum.admin.operators.policies import load_controls
 from keyquorum.cluster.files.keyfiles import create_keys
 from keyquorum_core.attestation.development import (
     MEASUREMENT,
@@ -30,19 +33,33 @@ from keyquorum_core.attestation.development import (
     DevelopmentVendor,
     development_reference,
 )
-from keyquorum_core.crypto.keywrap import load_keys
+from keyquorum_core.crypto.keywrap import MIN_MEMLIMIT, load_keys
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.ledger.log_keys import LogKeys
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE, Operator, Roster, open_card, sign_roster
+from keyquorum_core.offline.policy.controls_cedar import compile_controls
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.operators.roster import RELEASE, Operator, Roster, open_card, peek_roster, sign_roster
+from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 from keyquorum_custodian.trust.owners import add_owner
+from keyquorum_runtime.disk.atomic import replace_file
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.listeners.ports import choose_port
-from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.tls.certificates import CertificateAuthority
 from keyquorum_runtime.tls.connections import TlsIdentity
 
-__all__ = ["CUSTODIANS", "QUORUM", "Layout", "Spawn", "admit_owner", "create", "open_layout", "program"]
+__all__ = [
+    "CUSTODIANS",
+    "QUORUM",
+    "Layout",
+    "Spawn",
+    "admit_owner",
+    "create",
+    "open_layout",
+    "policy_files",
+    "program",
+    "set_workers",
+]
 
 CUSTODIANS: tuple[tuple[str, str], ...] = (
     ("ch-1", "CH"),
@@ -60,6 +77,7 @@ SERVICES = (
     '@id("services") permit (principal, action == Action::"egress", resource) when { context.destination == "*" };'
 )
 _MARKER = "cluster.json"
+_RELEASES_PER_HOUR = 1_000_000  # each slot of a batch counts as a release
 
 Spawn = Callable[..., "subprocess.Popen[str]"]
 """Starts a process, like :class:`subprocess.Popen`."""
@@ -71,6 +89,7 @@ class Layout:
 
     root: Path
     custodians: tuple[tuple[str, str], ...] = field(default=CUSTODIANS)
+    worker_count: int = 1
 
     @property
     def profile(self) -> Path:
@@ -83,6 +102,12 @@ class Layout:
     @property
     def worker(self) -> Path:
         return self.root / "worker"
+
+    @property
+    def workers(self) -> dict[str, Path]:
+        """The folder of each worker that runs, by name. The first is :attr:`worker`."""
+        others = {f"gpu-{number}": self.root / f"worker-{number}" for number in range(2, self.worker_count + 1)}
+        return {WORKER: self.worker, **others}
 
     @property
     def logs(self) -> Path:
@@ -98,9 +123,19 @@ class Layout:
     def passphrase(self, name: str) -> Path:
         return self.custodian(name) / "passphrase"
 
+    def roster(self) -> Roster:
+        """The coordinator's roster, which is not verified here."""
+        return peek_roster(read_bytes(self.coordinator / "roster.json", "the roster"))
+
     @property
     def exists(self) -> bool:
         return (self.root / _MARKER).is_file()
+
+
+def _new_vendor(*, now: int) -> DevelopmentVendor:
+    # The format demands RSA-4096, which takes a second for each key. So root and intermediate share one.
+    key = rsa.generate_private_key(public_exponent=65537, key_size=4096)
+    return DevelopmentVendor.create(now=now, ark_key=key, ask_key=key)
 
 
 def create(
@@ -110,16 +145,18 @@ def create(
     quorum: Mapping[str, object] = QUORUM,
     without_port: Collection[str] = (),
     step: Callable[[str], None] = lambda text: None,
-    spawn: Spawn = subprocess.Popen,
-    make_vendor: Callable[..., DevelopmentVendor] = DevelopmentVendor.create,
+    workers: int = 1,
+    temporary: bool = False,
+    make_vendor: Callable[..., DevelopmentVendor] = _new_vendor,
 ) -> Layout:
     """Creates a cluster in ``root`` and calls ``step`` with a text for each step.
 
-    The custodians in ``without_port`` connect to the coordinator themselves.
+    The custodians in ``without_port`` connect to the coordinator themselves. In a ``temporary`` cluster, Argon2id has
+    its lowest cost. All passphrases have 192 random bits.
 
     Raises :class:`StateError` (``EXISTS``) if ``root`` is not empty.
     """
-    layout = Layout(root.absolute(), tuple(custodians))
+    layout = Layout(root.absolute(), tuple(custodians), workers)
     if root.exists() and any(root.iterdir()):
         raise StateError(
             Reason.EXISTS,
@@ -132,32 +169,82 @@ def create(
     ports = _choose_ports(3 * len(layout.custodians) + 3)
     coordinator = ports[-3:]
     step(f"{len(layout.custodians)} custodians create their identities and keystores")
-    with ThreadPoolExecutor(max_workers=os.cpu_count() or 1) as pool:
-        jobs = [
-            pool.submit(
-                _init_custodian,
-                layout,
-                name,
-                jurisdiction,
-                ports[3 * i : 3 * i + 3],
-                spawn,
-                coordinator[0] if name in without_port else 0,
-            )
-            for i, (name, jurisdiction) in enumerate(layout.custodians)
-        ]
+    with ThreadPoolExecutor(max_workers=1) as pool:
         vendor = pool.submit(make_vendor, now=now)
-        jobs.append(pool.submit(_init_coordinator, layout, coordinator, spawn))
-        for job in jobs:
-            job.result()
-    step("an operator signs the roster, the list of these custodians")
-    roster, operator = _sign_roster(layout, quorum, f"http://127.0.0.1:{coordinator[2]}", now)
-    step("the worker gets a simulated chip, and the operator signs which hardware the custodians accept")
-    _hand_out(layout, vendor.result(), operator, Lineage(roster.cluster_id), now)
+        for index, (name, jurisdiction) in enumerate(layout.custodians):
+            own_ports = ports[3 * index : 3 * index + 3]
+            connect_to = coordinator[0] if name in without_port else 0
+            _init_custodian(layout, name, jurisdiction, own_ports, connect_to=connect_to, temporary=temporary)
+        _init_coordinator(layout, coordinator, now)
+        step("an operator signs the roster, the list of these custodians")
+        operator = _create_people(layout, temporary=temporary)
+        roster = _sign_roster(layout, operator, quorum, f"http://127.0.0.1:{coordinator[2]}", now)
+    step("each worker gets a simulated chip, and the operator signs which hardware the custodians accept")
+    chips = {name: vendor.result().chip(now=now) for name in layout.workers}
+    _hand_out(layout, vendor.result().root, chips, operator, Lineage(roster.cluster_id), now)
     _write_profile(layout, roster.digest, coordinator[0])
-    _configure_worker(layout, WORKER, coordinator[0])
-    marker = {"custodians": [list(each) for each in layout.custodians], "version": 1}
-    _write(root / _MARKER, json.dumps(marker).encode())
+    for name, chip in chips.items():
+        _init_worker(layout, name, chip, now)
+    _write_marker(layout)
     return layout
+
+
+def _write_marker(layout: Layout) -> None:
+    marker = {"custodians": layout.custodians, "workers": layout.worker_count, "version": 1}
+    replace_file(layout.root / _MARKER, json.dumps(marker).encode(), mode=0o600)
+
+
+def set_workers(layout: Layout, count: int, *, step: Callable[[str], None] = lambda text: None) -> Layout:
+    """Gives a stopped cluster ``count`` workers. Those that no longer run keep their folders and chips.
+
+    Raises a custodian's refusal if the operator ``ops`` can no longer sign the inventory alone.
+    """
+    layout = replace(layout, worker_count=count)
+    missing = [name for name, folder in layout.workers.items() if not (folder / "worker.toml").exists()]
+    if missing:
+        step(f"the operator adds a simulated chip to the inventory for {', '.join(missing)}")
+        now = int(time.time())
+        vendor = _new_vendor(now=now)  # no vendor's key is kept
+        chips = {name: vendor.chip(now=now) for name in missing}
+        _accept_chips(layout, vendor.root, chips, now)
+        for name, chip in chips.items():
+            _init_worker(layout, name, chip, now)
+    _write_marker(layout)
+    return layout
+
+
+def _accept_chips(layout: Layout, vendor_root: str, chips: Mapping[str, DevelopmentChip], now: int) -> None:
+    """Leaves the next reference values and inventory at each custodian. All else in them stays, also their ends."""
+    from keyquorum_custodian.operator.policy_files import leave_document
+
+    key_file = read_bytes(layout.root / "ops.key.json", "the operator's key file")
+    operator = load_keys(key_file, layout.owner_passphrase.read_text()).identity
+    cluster_id = layout.roster().cluster_id
+
+    def install_after(last: Bulletin, changed: Mapping[str, object]) -> None:
+        following = Bulletin(CLUSTER, last.kind, last.version + 1, now, last.expires_at, {**last.body, **changed})
+        envelope = sign_bulletin(Lineage(cluster_id, last).place(following), [operator])
+        for name, _ in layout.custodians:
+            leave_document(layout.custodian(name), envelope)
+
+    reference = _newest_bulletin(layout, "reference-values", now)
+    inventory = _newest_bulletin(layout, "inventory", now)
+    section: Any = reference.body.get("sev-snp", development_reference([])["sev-snp"])
+    roots = [*section["development_roots"], vendor_root]
+    install_after(reference, {"sev-snp": {**section, "development_roots": roots}})
+    machines: Any = inventory.body["machines"]
+    kept = [machine for machine in machines if machine["name"] not in chips]
+    install_after(inventory, {"machines": [*kept, *_machines(chips)]})
+
+
+def _newest_bulletin(layout: Layout, kind: str, now: int) -> Bulletin:
+    """The highest version that a custodian has as a file. Raises ``NOT_FOUND``, and ``EXPIRED`` if it has ended."""
+    files = [file for name, _ in layout.custodians for file in layout.custodian(name).glob(f"bulletins/**/{kind}.json")]
+    if not files:
+        raise StateError(Reason.NOT_FOUND, f"no custodian in {layout.root} has the file bulletins/{kind}.json")
+    newest = max((peek_bulletin(file.read_bytes()) for file in files), key=lambda bulletin: bulletin.version)
+    newest.check_time(now)
+    return newest
 
 
 def _choose_ports(count: int) -> list[int]:
@@ -173,7 +260,8 @@ def open_layout(root: Path) -> Layout:
     if not marker.is_file():
         raise StateError(Reason.NOT_FOUND, f"there is no local cluster in {root}", expected=f"a file {marker}")
     parsed = json.loads(marker.read_text())
-    return Layout(root.absolute(), tuple((str(name), str(where)) for name, where in parsed["custodians"]))
+    custodians = tuple((str(name), str(where)) for name, where in parsed["custodians"])
+    return Layout(root.absolute(), custodians, int(parsed.get("workers", 1)))
 
 
 def program(name: str) -> list[str]:
@@ -189,18 +277,6 @@ def program(name: str) -> list[str]:
     return [found]
 
 
-def _run(spawn: Spawn, arguments: list[str], passphrase: str | None = None) -> None:
-    environment = child_environment()
-    if passphrase is not None:
-        environment["KEYQUORUM_PASSPHRASE"] = passphrase
-    with spawn(arguments, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
-        _, errors = process.communicate()
-    if process.returncode != 0:
-        raise KeyquorumError(
-            Reason.INTERNAL, f"{Path(arguments[0]).name} {arguments[1]} failed", actual=errors.strip()[-2000:]
-        )
-
-
 def _write(path: Path, data: bytes) -> None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -209,48 +285,51 @@ def _write(path: Path, data: bytes) -> None:
 
 
 def _init_custodian(
-    layout: Layout, name: str, jurisdiction: str, ports: Sequence[int], spawn: Spawn, connect_to: int = 0
+    layout: Layout, name: str, jurisdiction: str, ports: Sequence[int], *, temporary: bool, connect_to: int = 0
 ) -> None:
+    from keyquorum_custodian.config import CustodianConfig
+    from keyquorum_custodian.enrolment import initialise
+
+    listen, admin, metrics = (f"127.0.0.1:{port}" for port in ports)
+    config = CustodianConfig(
+        directory=layout.custodian(name),
+        id=name,
+        jurisdiction=jurisdiction,
+        cluster=CLUSTER,
+        listen="" if connect_to else listen,
+        admin_listen=admin,
+        metrics_listen=metrics,
+        connect_to=(f"127.0.0.1:{connect_to}",) if connect_to else (),
+        releases_per_owner_per_hour=_RELEASES_PER_HOUR,
+    )
     passphrase = secrets.token_urlsafe(24)
-    where = layout.custodian(name)
-    addresses = [f"127.0.0.1:{port}" for port in ports]
-    reach = ["--connect-to", f"127.0.0.1:{connect_to}"] if connect_to else ["--listen", addresses[0]]
-    _run(
-        spawn,
-        [
-            *program("keyquorum-custodian"), "init", "--dir", str(where), "--id", name, "--jurisdiction", jurisdiction,
-            "--cluster", CLUSTER, *reach, "--admin-listen", addresses[1],
-            "--metrics-listen", addresses[2],
-        ],
-        passphrase,
-    )  # fmt: skip
+    cost: dict[str, Any] = {"opslimit": 1, "memlimit": MIN_MEMLIMIT} if temporary else {}
+    initialise(config, passphrase, now=int(time.time()), **cost)
     _write(layout.passphrase(name), passphrase.encode())
-    # Each slot of a batch counts as a release.
-    config = where / "custodian.toml"
-    config.write_text(config.read_text().replace("_per_hour = 1000\n", "_per_hour = 1000000\n"))
 
 
-def _init_coordinator(layout: Layout, ports: Sequence[int], spawn: Spawn) -> None:
-    _run(
-        spawn,
-        [
-            *program("keyquorum-coordinator"), "init", "--dir", str(layout.coordinator), "--cluster", CLUSTER,
-            "--name", "main", "--listen", f"127.0.0.1:{ports[0]}", "--metrics-listen", f"127.0.0.1:{ports[1]}",
-            "--ledger-listen", f"127.0.0.1:{ports[2]}",
-        ]
-    )  # fmt: skip
+def _init_coordinator(layout: Layout, ports: Sequence[int], now: int) -> None:
+    from keyquorum_coordinator.cli.init import initialise
+    from keyquorum_coordinator.config import CoordinatorConfig
+
+    listen, metrics, ledger = (f"127.0.0.1:{port}" for port in ports)
+    config = CoordinatorConfig(
+        layout.coordinator, "main", CLUSTER, listen, metrics, ledger_listen=ledger, blocks_listen="127.0.0.1:0"
+    )
+    initialise(config, now=now)
 
 
-def _sign_roster(layout: Layout, quorum: Mapping[str, object], log_url: str, now: int) -> tuple[Roster, Identity]:
-    """Creates the keys of operator and owner, signs the roster and copies it to every folder.
-
-    Returns the roster and the operator's identity.
-    """
+def _create_people(layout: Layout, *, temporary: bool) -> Identity:
+    """Creates the keys of owner and operator. Returns the operator's identity."""
     passphrase = secrets.token_urlsafe(24)
     _write(layout.owner_passphrase, passphrase.encode())
     for role, name in (("owner", "alice"), ("operator", "ops")):
-        create_keys(layout.root, name, role, passphrase)
-    operator = load_keys((layout.root / "ops.key.json").read_bytes(), passphrase)
+        create_keys(layout.root, name, role, passphrase, stretch=not temporary)
+    return load_keys((layout.root / "ops.key.json").read_bytes(), passphrase).identity
+
+
+def _sign_roster(layout: Layout, operator: Identity, quorum: Mapping[str, object], log_url: str, now: int) -> Roster:
+    """Signs the roster, and copies it to the profile, the coordinator and the custodians."""
     cards = [
         open_card((layout.custodian(name) / "card.json").read_bytes(), cluster=CLUSTER) for name, _ in layout.custodians
     ]
@@ -262,61 +341,67 @@ def _sign_roster(layout: Layout, quorum: Mapping[str, object], log_url: str, now
         committee="local",
         custodians=tuple(card.custodian for card in cards),
         quorum=dict(quorum),
-        operators=(Operator("ops", operator.identity.public),),
+        operators=(Operator("ops", operator.public),),
         operator_threshold=1,
         coordinator_tls=((layout.coordinator / "tls-cert.pem").read_text(),),
         log_key=LogKeys.parse((layout.coordinator / "log.vkey").read_text().strip()),
         log_url=log_url,
         oldest_release=RELEASE,
     )
-    pinned = {"ops": base64.b64encode(operator.identity.public.to_bytes()).decode()}
+    pinned = {"ops": base64.b64encode(operator.public.to_bytes()).decode()}
     operators = json.dumps({"threshold": 1, "operators": pinned}).encode()
-    envelope = sign_roster(roster, [operator.identity])
-    _install_policies(layout, operator.identity, Lineage(roster.cluster_id), now)
-    for place in (layout.root, layout.coordinator, layout.worker, *(layout.custodian(n) for n, _ in layout.custodians)):
+    envelope = sign_roster(roster, [operator])
+    _install_policies(layout, operator, Lineage(roster.cluster_id), now)
+    for place in (layout.root, layout.coordinator, *(layout.custodian(n) for n, _ in layout.custodians)):
         _write(place / "roster.json", envelope)
         _write(place / "operators.json", operators)
-    return roster, operator.identity
+    return roster
+
+
+def policy_files() -> dict[str, str]:
+    """The cluster's policy: :data:`CONTROLS`, with simulated hardware and services in each classification."""
+    controls = load_controls(CONTROLS)
+    rows = tuple(replace(row, development_hardware=True) for row in controls.rows)
+    return {**compile_controls(replace(controls, rows=rows)), "services.cedar": SERVICES}
 
 
 def _install_policies(layout: Layout, operator: Identity, lineage: Lineage, now: int) -> None:
-    """Gives each custodian and the coordinator a signed policy bundle, compiled from the controls :data:`CONTROLS`."""
-    source = load_source(CONTROLS)
-    source = replace(source, files={**source.files, "services.cedar": SERVICES})
+    """Gives each custodian and the coordinator a signed policy bundle."""
+    files = policy_files()
     for custodian in (*(name for name, _ in layout.custodians), None):
-        bundle = sign_policy(
-            source,
-            [operator],
-            cluster=CLUSTER,
-            custodians=[custodian] if custodian else [],
-            version=1,
-            now=now,
-            days=365,
-            lineage=lineage,
-        )
+        made = PolicyBundle.make("custodian" if custodian else "coordinator", (custodian,) if custodian else (), files)
+        bundle = _sign_first(POLICY_KIND, made.body(), operator, lineage, now)
         place = layout.custodian(custodian) if custodian else layout.coordinator
         _write(place / "bulletins" / "policy.json", bundle)
 
 
-def _inventory(chip: DevelopmentChip) -> dict[str, object]:
-    machine = {"name": WORKER, "region": REGION, "provider": "this-machine", "model": "development", "owner": "you"}
-    return {"machines": [{**machine, "hardware": {"sev-snp": [chip.chip_id.hex()]}}]}
+def _sign_first(kind: str, body: Mapping[str, object], operator: Identity, lineage: Lineage, now: int) -> bytes:
+    return sign_bulletin(lineage.place(Bulletin(CLUSTER, kind, 1, now, now + 365 * 86400, body)), [operator])
 
 
-def _hand_out(layout: Layout, vendor: DevelopmentVendor, operator: Identity, lineage: Lineage, now: int) -> None:
+def _machines(chips: Mapping[str, DevelopmentChip]) -> list[dict[str, object]]:
+    shared = {"region": REGION, "provider": "this-machine", "model": "development", "owner": "you"}
+    return [{"name": name, **shared, "hardware": {"sev-snp": [chip.chip_id.hex()]}} for name, chip in chips.items()]
+
+
+def _hand_out(
+    layout: Layout,
+    vendor_root: str,
+    chips: Mapping[str, DevelopmentChip],
+    operator: Identity,
+    lineage: Lineage,
+    now: int,
+) -> None:
     """Copies the remaining files to where they are needed.
 
     Custodians get the signed reference values and inventory, the owner's public keys, and those of drills (for canary
-    keys only). Owner, operator and worker get TLS certificates for the coordinator.
+    keys only). Owner and operator get TLS certificates for the coordinator.
     """
-    chip = vendor.chip(now=now)
-    for name, data in chip.to_files().items():
-        _write(layout.worker / "platform" / name, data)
-    _write(layout.worker / "platform" / "measurement", MEASUREMENT.encode())
-    documents = {
-        kind: sign_bulletin(lineage.place(Bulletin(CLUSTER, kind, 1, now, now + 365 * 86400, body)), [operator])
-        for kind, body in (("reference-values", development_reference([vendor.root])), ("inventory", _inventory(chip)))
+    bodies: dict[str, Mapping[str, object]] = {
+        "reference-values": development_reference([vendor_root]),
+        "inventory": {"machines": _machines(chips)},
     }
+    documents = {kind: _sign_first(kind, body, operator, lineage, now) for kind, body in bodies.items()}
     public = (layout.root / "alice.pub.json").read_bytes()
     drill = (layout.coordinator / "drill.pub.json").read_bytes()
     _write(layout.root / "drill.pub.json", drill)
@@ -327,9 +412,8 @@ def _hand_out(layout: Layout, vendor: DevelopmentVendor, operator: Identity, lin
         (where / "owners").mkdir(mode=0o700, exist_ok=True)
         add_owner(where / "owners", public)
         add_owner(where / "owners", drill, canary=True)
-    callers = [("owner", "alice", layout.root), ("operator", "ops", layout.root), ("worker", WORKER, layout.worker)]
-    for role, name, place in callers:
-        _issue_certificate(layout, role, name, place, now)
+    _issue_certificate(layout, "owner", "alice", layout.root, now)
+    _issue_certificate(layout, "operator", "ops", layout.root, now)
 
 
 def _issue_certificate(layout: Layout, role: str, name: str, place: Path, now: int) -> None:
@@ -363,13 +447,21 @@ def admit_owner(layout: Layout, name: str) -> Path:
     return profile
 
 
-def _configure_worker(layout: Layout, worker: str, port: int) -> None:
+def _init_worker(layout: Layout, worker: str, chip: DevelopmentChip, now: int) -> None:
+    """Fills a worker's folder. ``worker.toml`` comes last, and shows that the folder is complete."""
+    folder = layout.workers[worker]
+    for name in ("roster.json", "operators.json"):
+        _write(folder / name, (layout.coordinator / name).read_bytes())
+    for name, data in {**chip.to_files(), "measurement": MEASUREMENT.encode()}.items():
+        _write(folder / "platform" / name, data)
+    _issue_certificate(layout, "worker", worker, folder, now)
+    address = tomllib.loads(layout.profile.read_text())["coordinator"]
     text = (
-        f'name = "{worker}"\ncluster = "{CLUSTER}"\ncoordinator = "127.0.0.1:{port}"\ncoordinator_name = "main"\n'
+        f'name = "{worker}"\ncluster = "{CLUSTER}"\ncoordinator = "{address}"\ncoordinator_name = "main"\n'
         'roster = "roster.json"\noperators = "operators.json"\n'
         f'tls_certificate = "{worker}-cert.pem"\ntls_key = "{worker}-key.pem"\n\n[development]\ndir = "platform"\n'
     )
-    _write(layout.worker / "worker.toml", text.encode())
+    _write(folder / "worker.toml", text.encode())
 
 
 def _person(role: str, name: str) -> str:

@@ -67,7 +67,7 @@ def test_the_end_of_an_image_is_announced_stops_its_job_and_quarantines_nothing(
         status = client.status()
         assert not [each for each in status.findings if each.about == "quarantine"]
         stopped = [each.label for each in status.prospects if not each.works]
-        assert stopped == ["classification internal", "service alice/model"]  # the first forbids simulated hardware
+        assert stopped == ["service alice/model"]
         assert not status.healthy
 
 

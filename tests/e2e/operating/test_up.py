@@ -7,14 +7,16 @@ import subprocess
 
 import pytest
 
-from keyquorum_local.layout import program
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_local.differences import differences
+from keyquorum_local.layout import open_layout, program, set_workers
 from tests.support import forked
 from tests.support.cluster import KEY, Running, eventually, lay_out
 
 pytestmark = pytest.mark.timeout(600)
 
 
-def test_people_can_try_a_failure(tmp_path):
+def test_people_can_try_a_failure(tmp_path, job):
     three = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"))
     layout, log = lay_out(tmp_path / "local", custodians=three, quorum={"at_least": 2}), tmp_path / "log"
     up = [*program("keyquorum"), "up", "--dir", str(layout.root)]
@@ -27,12 +29,18 @@ def test_people_can_try_a_failure(tmp_path):
     assert "does not run" in tell("--stop", "ch-1", status=1)
     with (
         log.open("w") as errors,
-        subprocess.Popen([*up, "--json"], stdout=subprocess.PIPE, stderr=errors, text=True) as running,
+        subprocess.Popen(
+            [*up, "--workers", "2", "--json"], stdout=subprocess.PIPE, stderr=errors, text=True
+        ) as running,
     ):
         try:
-            pids = json.loads(running.stdout.readline())["processes"]
-            assert "runs already" in tell(status=1)
-            assert "ch-1, de-1, is-1, coordinator, gpu-1" in tell("--stop", "jp-1", status=1)
+            ready = json.loads(running.stdout.readline())
+            pids = ready["processes"]
+            quota = {"setting": "releases_per_owner_per_hour", "local": "1,000,000", "production": "1,000"}
+            assert quota in ready["differences"]
+            assert "runs already" in tell("--workers", "3", status=1)
+            assert open_layout(layout.root).worker_count == 2
+            assert "ch-1, de-1, is-1, coordinator, gpu-1, gpu-2" in tell("--stop", "jp-1", status=1)
             with Running(layout, None).connect() as client:
 
                 def derive():
@@ -40,6 +48,9 @@ def test_people_can_try_a_failure(tmp_path):
 
                 client.key_create(KEY)
                 key = derive()
+                assert {prospect.state for prospect in client.status().prospects} == {"works"}
+                tell("--stop", "gpu-1")
+                assert "result.json" in client.result(client.submit(job, key=KEY, regions="eu").id, timeout=120).files
                 os.kill(pids["ch-1"], signal.SIGKILL)
                 eventually(lambda: "--start ch-1" in log.read_text(), "it says how to start the custodian")
                 assert derive() == key
@@ -58,3 +69,24 @@ def test_people_can_try_a_failure(tmp_path):
     assert running.returncode == 0
     with pytest.raises(ProcessLookupError):
         os.kill(started["pid"], 0)
+
+
+def test_each_worker_keeps_its_own_chip(tmp_path):
+    layout = lay_out(tmp_path / "local", workers=3)
+    inventory = layout.custodian("ch-1") / "bulletins/inventory.json"
+    signed = inventory.read_bytes()
+    assert len({machine["hardware"]["sev-snp"][0] for machine in peek_bulletin(signed).body["machines"]}) == 3
+    assert list(set_workers(layout, 1).workers) == ["gpu-1"]
+    assert set_workers(open_layout(layout.root), 3) == layout
+    assert inventory.read_bytes() == signed
+
+
+def test_the_differences_follow_the_files(tmp_path):
+    layout = lay_out(tmp_path / "local")
+    for name, _ in layout.custodians:
+        file = layout.custodian(name) / "custodian.toml"
+        file.write_text(file.read_text().replace("_per_hour = 1000000", "_per_hour = 1000"))
+    file.write_text(file.read_text().replace("max_cosignature_age = 600", "max_cosignature_age = 900"))
+    local = {difference.setting: difference.local for difference in differences(layout)}
+    assert local["max_cosignature_age"] == "900 at jp-1"
+    assert "releases_per_owner_per_hour" not in local

@@ -107,7 +107,7 @@ class Operated(Running):
         """A new custodian's folder, as its admin would set it up; returns its card."""
         where = self.layout.custodian(name)
         ports = [choose_port() for _ in range(3)]
-        local._init_custodian(self.layout, name, jurisdiction, ports, forked.Popen)
+        local._init_custodian(self.layout, name, jurisdiction, ports, temporary=True)
         template = self.layout.custodian(like)
         for folder in ("bulletins", "owners"):
             shutil.copytree(template / folder, where / folder, dirs_exist_ok=True)

@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -103,14 +104,15 @@ def write_new(path: Path, data: bytes, *, private: bool) -> None:
 
 
 def create_keys(
-    directory: Path, name: str, role: str, passphrase: str, *, suite: str = Suite.MLKEM768_X25519
+    directory: Path, name: str, role: str, passphrase: str, *, suite: str = Suite.MLKEM768_X25519, stretch: bool = True
 ) -> PublicKeys:
     """Create the keys of an owner or operator, and write both files to ``directory``.
 
     If ``directory`` is missing, it is created with mode 0700. Raises :class:`StateError` (``EXISTS``) if one of the
-    files exists, and :class:`MalformedError` for an invalid name or role.
+    files exists, and :class:`MalformedError` for an invalid name or role. Without ``stretch``, Argon2id has its
+    lowest cost, which is safe only for a random passphrase of at least 128 bits.
     """
-    from keyquorum_core.crypto.keywrap import save_keys
+    from keyquorum_core.crypto.keywrap import MIN_MEMLIMIT, save_keys
 
     if role not in ROLES:
         raise MalformedError(Reason.ROLE, "no such role", expected=" or ".join(ROLES), actual=role[:32])
@@ -129,7 +131,8 @@ def create_keys(
             )
     identity, recipient = Identity.generate(), RecipientKey.generate(suite)
     keys = PublicKeys(name, role, identity.public, recipient.public)
-    write_new(private, save_keys(identity, recipient, passphrase, role=role, name=name), private=True)
+    save = save_keys if stretch else partial(save_keys, opslimit=1, memlimit=MIN_MEMLIMIT)
+    write_new(private, save(identity, recipient, passphrase, role=role, name=name), private=True)
     write_new(public, keys.to_bytes(), private=False)
     return keys
 
