@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import Final
 
-from keyquorum_core.attestation.evidence import EvidenceItem
+from keyquorum_core.attestation.evidence import NVIDIA_GPU, EvidenceItem
 from keyquorum_core.collateral.bundle import CollateralBundle, Signers, audience_of, open_bundle
 from keyquorum_core.collateral.endorsing import complete, endorse, spans, vendor_of
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
@@ -48,10 +48,13 @@ class DeliveredCollateral:
     def require(self) -> None:
         """Raises :class:`UnavailableError` while collateral is missing. The worker must not claim jobs then."""
         if self._missing:
+            advice = "Ask an operator to run `keyquorum collateral refresh`, or name the files in worker.toml."
+            if NVIDIA_GPU in self._missing:
+                advice += " If NVIDIA has no RIM for this driver or VBIOS, install a version that has one."
             raise UnavailableError(
                 Reason.EVIDENCE_TYPE,
                 f"this worker has no collateral for its evidence of type {', '.join(self._missing)}",
-                next_step="Ask an operator to run `keyquorum collateral refresh`, or name the files in worker.toml.",
+                next_step=advice,
             )
 
     async def follow(self, link: Link, roster: Roster) -> None:

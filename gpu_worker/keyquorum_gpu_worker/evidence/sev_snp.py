@@ -151,7 +151,8 @@ class SevSnp:
                 expected=f"the folder {self._tsm.root} (configfs-tsm), or the device {self._device.path}",
                 actual="neither",
                 next_step="Run the worker in a SEV-SNP guest with the module sev-guest loaded. configfs-tsm also needs "
-                "Linux 6.7 or later and a mounted configfs. For tests without trusted hardware, use [development].",
+                "Linux 6.7 or later and a mounted configfs. On Azure, use [az-snp-vtpm] in place of [sev-snp]. "
+                "For tests without trusted hardware, use [development].",
             )
         source = self._tsm if self._tsm.exists else self._device
         report = source.read(binding.report_data, self._vmpl)

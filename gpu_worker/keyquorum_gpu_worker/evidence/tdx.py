@@ -155,7 +155,7 @@ class Tdx:
                 expected=f"the folder {self._tsm.root} (configfs-tsm), or the device {self._device.path}",
                 actual="neither",
                 next_step="Run the worker in a TDX guest with the module tdx-guest loaded. configfs-tsm also needs "
-                "Linux 6.7 or later and a mounted configfs.",
+                "Linux 6.7 or later and a mounted configfs. On Azure, use [az-tdx-vtpm] in place of [tdx].",
             )
         if self._quoting is None:
             raise unavailable(

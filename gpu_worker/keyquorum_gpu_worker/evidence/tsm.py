@@ -59,6 +59,14 @@ class TsmReports:
         try:
             entry.mkdir()
         except OSError as error:
+            if error.errno == errno.ENXIO:  # the folder exists even if no driver has found its hardware
+                raise unavailable(
+                    "this machine offers no attestation reports",
+                    expected=f"provider {self._provider}",
+                    actual="no provider",
+                    next_step="Use the section for this machine's hardware in worker.toml. "
+                    "On Azure, that is [az-snp-vtpm] or [az-tdx-vtpm].",
+                ) from None
             raise unavailable(
                 "this process may not read attestation reports",
                 expected=f"permission to create folders in {self.root}",

@@ -25,7 +25,7 @@ from keyquorum_core.attestation.evidence_type import unwrapped
 from keyquorum_core.attestation.inventory import Inventory
 from keyquorum_core.attestation.nvidia.endorsing import ocsp_names, rim_names
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence, ShownGpu
-from keyquorum_core.attestation.nvidia.report import parse_report, read_report
+from keyquorum_core.attestation.nvidia.report import Field, parse_report, read_report
 from keyquorum_core.attestation.reference import ReferenceValues
 from keyquorum_core.attestation.roots import AMD_ROOTS, INTEL_ROOTS
 from keyquorum_core.attestation.sev_snp import verify as snp
@@ -261,6 +261,13 @@ def test_real_evidence_verifies_with_the_vendors_real_files(scene):
         assert (
             snp.verify(each.evidence, each.endorsements, pinned_roots=AMD_ROOTS, now=composite.NOW).product == "Milan"
         )
+
+
+def test_a_rim_that_nvidia_lacks_calls_for_another_version(scene):
+    report = nvidia.gpu().report({Field.DRIVER_VERSION: b"580.1\0"})
+    evidence = GpuEvidence(nvidia.SETTINGS, (ShownGpu(report, nvidia.gpu().chain.ders),))
+    scene.needs(EvidenceItem("nvidia-gpu", evidence.to_bytes(), ()))
+    assert "Install a driver" in scene.refresh().problems["nvidia-rim.NV_GPU_DRIVER_GH100_580.1"]
 
 
 def test_real_devices_name_their_rims():

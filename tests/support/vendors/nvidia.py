@@ -262,8 +262,8 @@ def device_chain(
 Opaque = Mapping[int, bytes | None]
 
 
-def opaque_fields(changes: Opaque | None = None) -> bytes:
-    """The opaque data of a Hopper board; a change to ``None`` leaves a field out."""
+def opaque_fields(changes: Opaque | None = None, value_type: bytes = b"") -> bytes:
+    """The opaque data of a Hopper board; a change to ``None`` leaves a field out. Version 2 has value types."""
     fields: dict[int, bytes | None] = {
         Field.VBIOS_VERSION: bytes.fromhex("00d90096") + b"\x02\0\0\0",
         Field.BOARD_ID: bytes.fromhex("b1030000"),
@@ -283,7 +283,11 @@ def opaque_fields(changes: Opaque | None = None) -> bytes:
         Field.FEATURE_FLAG: b"\0\0",
     }
     fields |= changes or {}
-    return b"".join(struct.pack("<HH", name, len(value)) + value for name, value in fields.items() if value is not None)
+    return b"".join(
+        struct.pack("<H", name) + value_type + struct.pack("<H", len(value)) + value
+        for name, value in fields.items()
+        if value is not None
+    )
 
 
 def exchange(

@@ -205,6 +205,17 @@ def test_a_machine_without_either_is_told_what_was_looked_for(tmp_path: Path) ->
     assert str(missing) in str(error.expected)
     assert str(tmp_path / "sev-guest") in str(error.expected)
     assert "SEV-SNP guest" in error.next_step
+    assert "[az-snp-vtpm]" in error.next_step
+
+
+def test_configfs_without_a_provider_names_azures_section(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def mkdir(path: Path) -> None:
+        raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))
+
+    source = SevSnp(TsmReports("sev_guest", tmp_path), SnpDevice(tmp_path / "sev-guest"))
+    with monkeypatch.context() as kernel:
+        kernel.setattr(Path, "mkdir", mkdir)
+        assert "[az-snp-vtpm]" in refused(source, "offers no attestation reports").next_step
 
 
 def test_certificate_table_is_bounded() -> None:

@@ -235,9 +235,8 @@ def test_a_malformed_report_is_refused(name: str) -> None:
     assert caught.value.reason is Reason.MALFORMED, str(caught.value)
 
 
-@pytest.mark.parametrize("changes", [{27: b"x"}, {Field.DATA_VERSION: b"\x02\0"}], ids=["field", "version"])
-def test_opaque_data_of_a_later_form_is_refused(changes: nvidia.Opaque) -> None:
-    refused(Reason.UNSUPPORTED, lambda: verify(gpu().report(changes)))
+def test_opaque_data_of_a_later_version_needs_its_header() -> None:
+    refused(Reason.UNSUPPORTED, lambda: verify(gpu().report({Field.DATA_VERSION: b"\x02\0"})))
 
 
 def test_a_report_that_is_too_large_is_refused() -> None:

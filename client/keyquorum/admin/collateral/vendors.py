@@ -33,7 +33,7 @@ from keyquorum_core.attestation.nvidia.rim import Rim, verify_rim
 from keyquorum_core.attestation.sev_snp.certificates import verify_endorsements
 from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.encoding import jcs
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
 __all__ = ["Vendors"]
 
@@ -154,7 +154,18 @@ class Vendors:
         return jcs.dumps({INTEL_MEMBERS[name][0]: _crl(self._web.ask("intel_root_crl")[0], root).hex()})
 
     def nvidia_rim(self, name: str) -> bytes:
-        rim = json_in(self._web.ask("nvidia_rim", f"/v1/rim/{name.partition('.')[2]}")[0]).base64("rim")
+        try:
+            answer, _ = self._web.ask("nvidia_rim", f"/v1/rim/{name.partition('.')[2]}")
+        except UnavailableError as error:
+            if error.reason is not Reason.NOT_FOUND:
+                raise
+            raise UnavailableError(
+                Reason.NOT_FOUND,
+                error.message,
+                next_step="NVIDIA has no RIM for some versions, and refreshing cannot help then. "
+                "Install a driver and a VBIOS that its service lists at /v1/rim/ids.",
+            ) from None
+        rim = json_in(answer).base64("rim")
         _require_asked(name.upper().replace(".", "").endswith("_" + self.rim(rim).version.upper().replace(".", "")))
         return rim
 

@@ -284,7 +284,8 @@ def _gpu(
             "a RIM is missing",
             expected=f"RIMs for driver {report.driver_version} and VBIOS {report.vbios_version}",
             actual=", ".join(each.version for each in own) or "none",
-            next_step=f"fetch {report.vbios_rim_id} and {report.driver_rim_id} from NVIDIA's RIM service",
+            next_step=f"fetch {report.vbios_rim_id} and {report.driver_rim_id} from NVIDIA's RIM service; "
+            "if it lacks one, install a version of driver or VBIOS that it lists",
         )
     )
     return findings, match

@@ -34,7 +34,7 @@ def rim_names(item: EvidenceItem) -> list[str]:
     reports = [gpu_report.parse_report(each.report) for each in shown.gpus]
     names = {name for each in reports for name in (each.driver_rim_id, each.vbios_rim_id)}
     for switch in shown.switches:  # a switch does not report its board, and there is only this one
-        version = gpu_report.parse_exchange(switch.report).fields.get(gpu_report.Field.VBIOS_VERSION, b"")
+        version = gpu_report.parse_exchange(switch.report).opaque.fields.get(gpu_report.Field.VBIOS_VERSION, b"")
         names.add("NV_SWITCH_BIOS_5612_0002_890_" + re.sub(rb"\W", b"", version).decode().upper())
     return sorted(f"nvidia-rim.{name}" for name in names)
 

@@ -9,11 +9,12 @@ request, 37 bytes            ``11 e0``, attributes 01 (signature wanted), operat
 response                     ``11 60``, 0, slot, number of blocks, record length (3 bytes), record, nonce 32,
                              opaque length (2 bytes), opaque data, signature 96
 block of the record          index from 1, specification 01 (DMTF), size (2), then value type, value size (2), value
-field of the opaque data     type (2), size (2), value
+opaque data                  fields; from version 2 on, first ``NVDAOD``, profile (2), major, minor, patch, padding
+field of the opaque data     type (2), value type (2, from version 2 on), size (2), value
 ===========================  ====================================================================================
 
-The parser refuses reports that a GPU would not make, with blocks in the wrong order, repeated or unknown fields, or
-padding that is not zero. It verifies nothing.
+The parser refuses reports that a GPU would not make, with blocks in the wrong order, repeated fields, or padding that
+is not zero. NVIDIA adds fields within a version, so unknown fields are skipped. The parser verifies nothing.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ __all__ = [
     "Block",
     "Exchange",
     "Field",
+    "OpaqueData",
     "Report",
     "parse_exchange",
     "parse_report",
@@ -59,7 +61,10 @@ PDI_BYTES = 8
 _REQUEST = struct.Struct("<BBBB32sB")
 _RESPONSE = struct.Struct("<BBBBB3s")
 _BLOCK = struct.Struct("<BBHBH")
-_FIELD = struct.Struct("<HH")
+_OPAQUE_MAGIC = b"NVDAOD"
+_OPAQUE_HEADER = struct.Struct("<6xHB2xB")  # minor and patch versions are compatible
+_GPU_INFO = struct.Struct("<II")  # architecture and implementation, as in the driver's ctrl2080mc.h
+_SVN_VALUE_TYPE = 0x87
 _SPDM_1_1 = 0x11
 _GET_MEASUREMENTS = 0xE0
 _MEASUREMENTS = 0x60
@@ -67,7 +72,8 @@ _SIGNATURE_WANTED = 1
 _ALL_BLOCKS = 0xFF
 _DMTF = 1
 _HOPPER = 0x180
-_KNOWN_DATA_VERSIONS = range(2)
+_VERSIONS_WITHOUT_HEADER = range(2)
+_VERSION_WITH_HEADER = 2
 _TEXT = re.compile(rb"[A-Za-z0-9._-]{1,64}")
 _ON, _OFF = 0xAA, 0x55  # NVIDIA's booleans: one flipped bit cannot change one into the other
 
@@ -108,6 +114,7 @@ class Field(IntEnum):
     FEATURE_FLAG = 36
 
 
+_FIELDS = {field.value: field for field in Field}
 _REQUIRED = (
     Field.DRIVER_VERSION,
     Field.GPU_INFO,
@@ -132,6 +139,15 @@ class Block(NamedTuple):
         return not self.value_type & 0x80 and len(self.value) == DIGEST_BYTES
 
 
+class OpaqueData(NamedTuple):
+    """NVIDIA's part of a report (its specification "NVIDIA Opaque Data Format")."""
+
+    has_header: bool
+    fields: Mapping[Field, bytes]
+    svns: Mapping[int, int]
+    """The security version numbers by the types of their fields, known or not. A RIM can set a minimum for each."""
+
+
 class Exchange(NamedTuple):
     """The parts that the reports of GPUs and switches have in common. :class:`Report` describes them."""
 
@@ -139,7 +155,7 @@ class Exchange(NamedTuple):
     response_nonce: bytes
     slot: int
     blocks: Mapping[int, Block]
-    fields: Mapping[Field, bytes]
+    opaque: OpaqueData
     signed: bytes
     signature: tuple[int, int]
 
@@ -177,6 +193,8 @@ class Report:
     """The chip's name for the driver's RIM. Empty in reports of Hopper and of early drivers."""
     switches: frozenset[str]
     """The PDIs of the switches at the ends of the GPU's links, in hex."""
+    svns: Mapping[int, int]
+    """As in :class:`OpaqueData`."""
     signed: bytes
     signature: tuple[int, int]
     """r and s."""
@@ -237,14 +255,13 @@ def parse_exchange(data: bytes) -> Exchange:
         raise _malformed("wrong response", f"parameters 0 and {slot}", f"{param1} and {response_slot}")
     blocks = _blocks(body.take(int.from_bytes(record_size, "little"), "measurement record"), count)
     response_nonce = body.take(NONCE_BYTES, "response nonce")
-    opaque_size = int.from_bytes(body.take(2, "opaque length"), "little")
-    fields = _fields(body.take(opaque_size, "opaque data"))
+    opaque = _opaque_data(body.take(body.u16("opaque length"), "opaque data"))
     signed_size = body.position
     signature = body.take(SIGNATURE_BYTES, "signature")
     if any(data[body.position :]):
         raise _malformed("there are bytes after the signature", "none, or zeros", f"{body.left} bytes")
     r, s = int.from_bytes(signature[:DIGEST_BYTES], "big"), int.from_bytes(signature[DIGEST_BYTES:], "big")
-    return Exchange(nonce, response_nonce, slot, blocks, fields, data[:signed_size], (r, s))
+    return Exchange(nonce, response_nonce, slot, blocks, opaque, data[:signed_size], (r, s))
 
 
 def pdis(data: bytes) -> frozenset[str]:
@@ -256,8 +273,10 @@ def pdis(data: bytes) -> frozenset[str]:
 
 def parse_report(data: bytes) -> Report:
     """Parse exactly one report of a GPU, without verifying it. Raises the errors of :func:`parse_exchange`."""
-    nonce, response_nonce, slot, blocks, fields, signed, signature = parse_exchange(data)
-    _check_gpu_fields(fields)
+    nonce, response_nonce, slot, blocks, opaque, signed, signature = parse_exchange(data)
+    fields = opaque.fields
+    data_version = _data_version(opaque)
+    _check_gpu_fields(fields, data_version)
     return Report(
         nonce=nonce,
         response_nonce=response_nonce,
@@ -265,7 +284,7 @@ def parse_report(data: bytes) -> Report:
         blocks=blocks,
         driver_version=_text(fields, Field.DRIVER_VERSION),
         vbios_version=_vbios_version(fields),
-        architecture=_integer(fields, Field.GPU_INFO, 8),
+        architecture=_GPU_INFO.unpack(_sized(fields, Field.GPU_INFO, _GPU_INFO.size))[0],
         project=_text(fields, Field.PROJECT),
         project_sku=_text(fields, Field.PROJECT_SKU),
         chip_sku=_text(fields, Field.CHIP_SKU),
@@ -274,9 +293,10 @@ def parse_report(data: bytes) -> Report:
         fwid=_sized(fields, Field.FWID, DIGEST_BYTES) if Field.FWID in fields else b"",
         protected_pcie=_switch(fields, Field.PROTECTED_PCIE_STATUS) if Field.PROTECTED_PCIE_STATUS in fields else None,
         feature_flag=_integer(fields, Field.FEATURE_FLAG, 2) if Field.FEATURE_FLAG in fields else None,
-        data_version=_integer(fields, Field.DATA_VERSION, 2) if Field.DATA_VERSION in fields else 0,
+        data_version=data_version,
         chip_info=found[0].decode() if (found := _TEXT.match(fields.get(Field.CHIP_INFO, b""))) else "",
         switches=pdis(fields.get(Field.SWITCH_PDI, b"")[::-1]),  # GPUs write each PDI in reverse
+        svns=opaque.svns,
         signed=signed,
         signature=signature,
     )
@@ -298,6 +318,9 @@ class _Bytes:
             raise _malformed(f"the {what} is cut off", f"{size} bytes", f"{self.left} bytes")
         self.position += size
         return self._data[self.position - size : self.position]
+
+    def u16(self, what: str) -> int:
+        return int.from_bytes(self.take(2, what), "little")
 
 
 def _blocks(record: bytes, count: int) -> Mapping[int, Block]:
@@ -324,35 +347,51 @@ def _blocks(record: bytes, count: int) -> Mapping[int, Block]:
     return MappingProxyType(blocks)
 
 
-def _fields(opaque: bytes) -> Mapping[Field, bytes]:
-    reader = _Bytes(opaque)
-    fields: dict[Field, bytes] = {}
+def _opaque_data(data: bytes) -> OpaqueData:
+    reader = _Bytes(data)
+    has_header = data.startswith(_OPAQUE_MAGIC)
+    if has_header:
+        profile, major, padding = _OPAQUE_HEADER.unpack(reader.take(_OPAQUE_HEADER.size, "opaque header"))
+        if (profile, major) != (0, _VERSION_WITH_HEADER):
+            raise _unknown_version(f"{major} of profile {profile}")
+        if padding:
+            raise _malformed("wrong opaque header", "a zero at its end", padding)
+    values: dict[int, bytes] = {}
+    svns: dict[int, int] = {}
     while reader.left:
-        number, size = _FIELD.unpack(reader.take(_FIELD.size, "opaque field"))
-        try:
-            name = Field(number)
-        except ValueError:
-            raise MalformedError(
-                Reason.UNSUPPORTED,
-                "NVIDIA report: an opaque field has an unknown type",
-                expected="a type of opaque data version 0 or 1",
-                actual=number,
-            ) from None
-        if name in fields:
-            raise _malformed("repeated opaque field", "each field once", f"{name.name} twice")
-        fields[name] = reader.take(size, f"opaque field {name.name}")
-    return fields
+        number = reader.u16("opaque field")
+        value_type = reader.u16("opaque field") if has_header else None
+        if number in values:
+            raise _malformed("repeated opaque field", "each field once", f"type {number} twice")
+        values[number] = reader.take(reader.u16("opaque field"), f"opaque field {number}")
+        if value_type == _SVN_VALUE_TYPE and len(values[number]) == 2:
+            svns[number] = int.from_bytes(values[number], "little")
+    fields = {_FIELDS[number]: value for number, value in values.items() if number in _FIELDS}
+    return OpaqueData(has_header, MappingProxyType(fields), MappingProxyType(svns))
 
 
-def _check_gpu_fields(fields: Mapping[Field, bytes]) -> None:
+def _data_version(opaque: OpaqueData) -> int:
+    if opaque.has_header:  # the field DATA_VERSION has another form then, and only the header counts
+        return _VERSION_WITH_HEADER
+    version = _integer(opaque.fields, Field.DATA_VERSION, 2) if Field.DATA_VERSION in opaque.fields else 0
+    if version not in _VERSIONS_WITHOUT_HEADER:
+        raise _unknown_version(f"{version} without a header")
+    return version
+
+
+def _unknown_version(actual: str) -> MalformedError:
+    return MalformedError(
+        Reason.UNSUPPORTED,
+        "NVIDIA report: unknown version of the opaque data",
+        expected="0 or 1, or 2 in a header of profile 0",
+        actual=actual,
+    )
+
+
+def _check_gpu_fields(fields: Mapping[Field, bytes], version: int) -> None:
     missing = [each.name for each in _REQUIRED if each not in fields]
     if missing:
         raise _malformed("missing opaque field", "all fields that identify the board", f"no {', '.join(missing)}")
-    version = _integer(fields, Field.DATA_VERSION, 2) if Field.DATA_VERSION in fields else 0
-    if version not in _KNOWN_DATA_VERSIONS:
-        raise MalformedError(
-            Reason.UNSUPPORTED, "NVIDIA report: unknown version of the opaque data", expected="0 or 1", actual=version
-        )
     if version >= 1 and Field.FEATURE_FLAG not in fields:
         raise _malformed("missing opaque field", "a feature flag, from version 1 on", "none")
 

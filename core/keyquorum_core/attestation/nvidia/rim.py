@@ -12,8 +12,8 @@ checks. None of them can be turned off:
    (:mod:`~keyquorum_core.attestation.nvidia.certificates`)  ``MALFORMED``, ``CHAIN``, ``ROOT_NOT_PINNED``
 5. the digest in the signature matches the manifest without the signature                ``SIGNATURE``
 6. the first certificate's key signed ``SignedInfo``                                     ``SIGNATURE``
-7. the manifest is a base RIM for a GPU or switch; each index occurs once, with the stated number of 48-byte hashes
-                                                                                         ``MALFORMED``
+7. the manifest is a base RIM for a GPU or switch; each index occurs once, with the stated number of 48-byte hashes,
+   or from 0x1000 on with a minimum security version number (SVN)                        ``MALFORMED``
 8. at least one golden value is active                                                   ``MEASUREMENT``
 9. all certificates are valid at ``now``                                   ``NOT_YET_VALID``, ``EXPIRED``
 
@@ -48,13 +48,14 @@ from keyquorum_core.attestation.nvidia.certificates import Certificate, check_va
 from keyquorum_core.attestation.roots import NVIDIA_RIM_ROOTS
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["MAX_RIM_BYTES", "Golden", "Rim", "looks_like_rim", "verify_rim"]
+__all__ = ["MAX_RIM_BYTES", "Golden", "MinimumSvn", "Rim", "looks_like_rim", "verify_rim"]
 
 MAX_RIM_BYTES = 128 << 10
 
 _SWID = "{http://standards.iso.org/iso/19770/-2/2015/schema.xsd}"
 _TCG = "{https://trustedcomputinggroup.org/resource/tcg-reference-integrity-manifest-rim-information-model/}"
 _HASH = "{http://www.w3.org/2001/04/xmlenc#sha384}Hash"
+_OPAQUE = "{https://docs.nvidia.com/attestation/specs/latest/opaque-data.html}"
 _DS = "{http://www.w3.org/2000/09/xmldsig#}"
 _C14N = frozenset({"http://www.w3.org/2006/12/xml-c14n11", "http://www.w3.org/TR/2001/REC-xml-c14n-20010315"})
 _ENVELOPED = "http://www.w3.org/2000/09/xmldsig#enveloped-signature"
@@ -67,6 +68,8 @@ _PRODUCT = re.compile(r"[A-Z0-9]{2,16}", re.ASCII)
 _DIGEST_BYTES = 48
 _CHAIN = range(2, 7)
 _MAX_INDEX = 254  # the block index in a report is higher by one, and has one byte
+_FIRST_SVN_INDEX = 0x1000  # plus the type of a field in the report's opaque data
+_MAX_U16 = 0xFFFF
 _MAX_ALTERNATIVES = 64
 
 _ROOT_ATTRIBUTES = frozenset({"corpus", "name", "patch", "supplemental", "tagId", "tagVersion", "version"})
@@ -97,6 +100,14 @@ class Golden:
 
 
 @dataclass(frozen=True, slots=True)
+class MinimumSvn:
+    """The lowest accepted security version number of one component, and its name."""
+
+    name: str
+    minimum: int
+
+
+@dataclass(frozen=True, slots=True)
 class Rim:
     """A genuine manifest."""
 
@@ -107,6 +118,8 @@ class Rim:
     tag_id: str
     golden: Mapping[int, Golden]
     """The active golden values by index, starting with 0. Never empty."""
+    minimum_svns: Mapping[int, MinimumSvn]
+    """The active minimums, by the type of a field in the report's opaque data."""
     inactive: frozenset[int]
     sha256: str
     """SHA-256 of the file in hex."""
@@ -239,16 +252,14 @@ def _manifest(content: bytes, sha256: str, chain: tuple[Certificate, ...]) -> Ri
         raise _malformed("product", "the same name of a chip in all three places", ascii(product)[:40])
     if not _VERSION.fullmatch(version) or len(version) > 64:
         raise _malformed("colloquialVersion", "the version of a driver or a VBIOS", ascii(version)[:80])
-    golden: dict[int, Golden] = {}
-    inactive: set[int] = set()
-    for resource in payload:
-        index, active, value = _resource(resource)
-        if index in golden or index in inactive:
+    records: dict[int, Golden | MinimumSvn | None] = {}
+    for index, record in map(_resource, payload):
+        if index in records:
             raise _malformed("Payload", "each index once", f"{index} twice")
-        if active:
-            golden[index] = value
-        else:
-            inactive.add(index)
+        records[index] = record
+    golden = {index: record for index, record in records.items() if isinstance(record, Golden)}
+    svns = {index - _FIRST_SVN_INDEX: record for index, record in records.items() if isinstance(record, MinimumSvn)}
+    inactive = {index for index, record in records.items() if record is None}
     if not golden:
         raise RefusedError(
             Reason.MEASUREMENT,
@@ -261,6 +272,7 @@ def _manifest(content: bytes, sha256: str, chain: tuple[Certificate, ...]) -> Ri
         version=version,
         tag_id=tag["tagId"],
         golden=MappingProxyType(golden),
+        minimum_svns=MappingProxyType(svns),
         inactive=frozenset(inactive),
         sha256=sha256,
         root=chain[-1].spki_sha256,
@@ -269,9 +281,28 @@ def _manifest(content: bytes, sha256: str, chain: tuple[Certificate, ...]) -> Ri
     )
 
 
-def _resource(resource: etree._Element) -> tuple[int, bool, Golden]:
+def _resource(resource: etree._Element) -> tuple[int, Golden | MinimumSvn | None]:
+    """The index and the record, or ``None`` if it is not active."""
     if resource.tag != f"{_SWID}Resource" or len(resource):
         raise _malformed("Payload", "empty Resource elements", str(resource.tag)[-40:])
+    index = _number(resource.get("index", ""), 0, _FIRST_SVN_INDEX + _MAX_U16)
+    active = resource.get("active", "")
+    if resource.get("type") != "Measurement" or active not in ("True", "False"):
+        raise _malformed(f"measurement {index}", "the type Measurement, and active as True or False", active[:20])
+    if index >= _FIRST_SVN_INDEX:
+        return index, _minimum_svn(resource) if active == "True" else None
+    golden = _golden(resource)
+    return index, golden if active == "True" else None
+
+
+def _minimum_svn(resource: etree._Element) -> MinimumSvn:
+    """A record of NVIDIA's specification "Opaque Data RIM Attributes". An unknown attribute could be a condition."""
+    optional = {f"{_OPAQUE}includeInResult"}.intersection(resource.attrib)
+    facts = _attributes(resource, {*_RESOURCE_ATTRIBUTES, f"{_OPAQUE}minSvn", *optional})
+    return MinimumSvn(facts["name"][:64], _number(facts[f"{_OPAQUE}minSvn"], 0, _MAX_U16))
+
+
+def _golden(resource: etree._Element) -> Golden:
     names = {str(name) for name in resource.attrib}
     hashed = {name for name in names if name.startswith(_HASH)}
     facts = _attributes(resource, _RESOURCE_ATTRIBUTES | hashed)
@@ -284,12 +315,7 @@ def _resource(resource: etree._Element) -> tuple[int, bool, Golden]:
         raise _malformed(
             f"measurement {index}", f"hashes of {_DIGEST_BYTES} bytes in lower-case hex", facts["size"][:20]
         )
-    if facts["type"] != "Measurement" or facts["active"] not in ("True", "False"):
-        raise _malformed(
-            f"measurement {index}", "the type Measurement, and active as True or False", facts["active"][:20]
-        )
-    golden = Golden(facts["name"][:64], tuple(bytes.fromhex(each) for each in values))
-    return index, facts["active"] == "True", golden
+    return Golden(facts["name"][:64], tuple(bytes.fromhex(each) for each in values))
 
 
 def _read(data: bytes) -> etree._Element:
@@ -369,7 +395,7 @@ def _base64(element: etree._Element, size: int | None = None) -> bytes:
 
 
 def _number(text: str, minimum: int, maximum: int) -> int:
-    value = int(text) if re.fullmatch(r"0|[1-9][0-9]{0,3}", text, re.ASCII) else -1
+    value = int(text) if re.fullmatch(r"0|[1-9][0-9]{0,4}", text, re.ASCII) else -1
     if not minimum <= value <= maximum:
         raise _malformed("number", f"{minimum} … {maximum}", ascii(text)[:40])
     return value

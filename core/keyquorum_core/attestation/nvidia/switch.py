@@ -14,7 +14,7 @@ from keyquorum_core.attestation.findings import Finding, finding
 from keyquorum_core.attestation.nvidia.certificates import Device
 from keyquorum_core.attestation.nvidia.report import PDI_BYTES, Exchange, Field, parse_exchange, pdis
 from keyquorum_core.attestation.nvidia.rim import Rim
-from keyquorum_core.attestation.nvidia.verify import VerifiedGpu, compare_blocks, signer
+from keyquorum_core.attestation.nvidia.verify import VerifiedGpu, compare_blocks, compare_svns, signer
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 __all__ = ["VerifiedSwitch", "check_links", "check_locked", "compare_bios", "verify_switch"]
@@ -60,7 +60,7 @@ def verify_switch(report: bytes, chain: Sequence[bytes], *, pinned_roots: Collec
     """Verify a switch's report, with the arguments and errors of :func:`~.verify.verify`."""
     parsed = parse_exchange(report)
     version, own, linked, lock, fwid = (
-        parsed.fields.get(each, b"")
+        parsed.opaque.fields.get(each, b"")
         for each in (Field.VBIOS_VERSION, Field.SWITCH_PDI, Field.GPU_PDIS, Field.LOCK_SWITCH_STATUS, Field.FWID)
     )
     version = version.rstrip(b"\0").upper()
@@ -69,7 +69,7 @@ def verify_switch(report: bytes, chain: Sequence[bytes], *, pinned_roots: Collec
             Reason.MALFORMED,
             "NVIDIA report: it is not the report of a switch",
             expected="a BIOS version as text, the PDIs of the switch and of its GPUs, and a lock status",
-            actual=", ".join(each.name for each in parsed.fields),
+            actual=", ".join(each.name for each in parsed.opaque.fields),
         )
     device = signer(parsed, fwid, chain, pinned_roots, now)
     if (device.chip, device.pdi) != (_CHIP, own.hex()):
@@ -109,6 +109,7 @@ def compare_bios(switch: VerifiedSwitch, rims: Sequence[Rim]) -> list[Finding]:
     ]
     golden = {index: ("switch's BIOS", value) for rim in own for index, value in rim.golden.items()}
     compare_blocks(switch.report.blocks, golden, findings)
+    findings += compare_svns(switch.report.opaque.svns, own)
     return findings
 
 

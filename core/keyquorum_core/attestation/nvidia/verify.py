@@ -20,7 +20,8 @@
                                                                                             ``MEASUREMENT``
 9. the driver's RIM and the VBIOS's RIM do not have active values for the same index        ``MEASUREMENT``
 10. for each active golden value, the report contains a SHA-384 digest that equals one of the alternatives; index i of
-    the RIM is block i + 1 of the report                                                    ``MEASUREMENT``
+    the RIM is block i + 1 of the report; for each minimum in a RIM, the report has a security version number (SVN)
+    that is not lower                                                                       ``MEASUREMENT``
 
 Each VBIOS version belongs to one board, and nothing else in a RIM identifies the board. The name of a RIM in NVIDIA's
 service contains project, SKUs and version (:attr:`~keyquorum_core.attestation.nvidia.report.Report.vbios_rim_id`), but
@@ -42,7 +43,7 @@ driver and VBIOS match (its claims ``dbgstat`` and ``secboot``), and also asks t
 from __future__ import annotations
 
 import hmac
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Protocol
@@ -69,6 +70,7 @@ __all__ = [
     "check_nonce",
     "compare_blocks",
     "compare_golden",
+    "compare_svns",
     "parse_report",
     "read_report",
     "signer",
@@ -108,10 +110,20 @@ class VerifiedGpu:
         """Unix seconds: the last second in which all certificates are valid."""
         return min(each.not_after for each in self.device.chain)
 
+    @property
+    def rim_products(self) -> frozenset[str]:
+        """The names that RIMs can have for this chip.
+
+        Certificates can name a family, such as ``GB20X``. Only then may the report name a chip, and only one of it."""
+        certified = self.device.chip
+        reported = self.report.chip_info
+        in_family = certified.endswith("X") and reported[:-1] == certified[:-1]
+        return frozenset({certified, reported} if in_family else {certified})
+
     def is_described_by(self, rim: Rim) -> bool:
         """Whether the RIM is for this GPU's driver or VBIOS."""
         versions = (self.report.driver_version, self.report.vbios_version)
-        return rim.product == self.device.chip and rim.version in versions
+        return rim.product in self.rim_products and rim.version in versions
 
     def claims(self) -> dict[str, object]:
         """What the report and its chain say, for people and ``--json``."""
@@ -125,6 +137,7 @@ class VerifiedGpu:
             "nonce": report.nonce.hex(),
             "driver_version": report.driver_version,
             "vbios_version": report.vbios_version,
+            "driver_rim_id": report.driver_rim_id,
             "vbios_rim_id": report.vbios_rim_id,
             "architecture": f"{report.architecture:#x}",
             "project": report.project,
@@ -218,6 +231,7 @@ def compare_golden(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[list[Fin
     if not verified.report.nvdec0_enabled:
         golden.pop(NVDEC0_INDEX, None)
     compared = compare_blocks(verified.report.blocks, golden, findings)
+    findings += compare_svns(verified.report.svns, roles.values())
     return findings, GoldenMatch(roles.get("driver"), roles.get("VBIOS"), compared)
 
 
@@ -258,6 +272,20 @@ def compare_blocks(
             )
         )
     return MappingProxyType(compared)
+
+
+def compare_svns(svns: Mapping[int, int], rims: Iterable[Rim]) -> Iterator[Finding]:
+    """Check 10, for the minimums of all RIMs. A number that the report does not have meets no minimum."""
+    for rim in rims:
+        for number, required in rim.minimum_svns.items():
+            yield finding(
+                number in svns and svns[number] >= required.minimum,
+                f"svn.{number}",
+                Reason.MEASUREMENT,
+                f"the security version {required.name} does not meet the minimum in the RIM of {rim.version}",
+                expected=f"at least {required.minimum}",
+                actual=str(svns.get(number, "none")),
+            )
 
 
 def check_mode(verified: VerifiedGpu, *, with_switches: bool = False) -> None:
@@ -335,7 +363,8 @@ def check_distinct(gpus: Sequence[VerifiedDevice]) -> None:
 
 def _roles(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[dict[str, Rim], list[Finding]]:
     """Checks 7 and 8. Returns the RIMs for ``driver`` and ``VBIOS``."""
-    report, chip = verified.report, verified.device.chip
+    report = verified.report
+    chip = " or ".join(sorted(verified.rim_products))
     versions = {report.driver_version: "driver", report.vbios_version: "VBIOS"}
     roles: dict[str, Rim] = {}
     findings = [
@@ -349,7 +378,7 @@ def _roles(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[dict[str, Rim], 
         )
     ]
     for rim in rims:
-        role = versions.get(rim.version) if rim.product == chip else None
+        role = versions.get(rim.version) if rim.product in verified.rim_products else None
         if role is None:
             message = "a RIM is for another board or driver"
             expected, actual = f"{chip} with {' or '.join(versions)}", f"{rim.product} with {rim.version}"
