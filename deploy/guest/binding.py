@@ -8,8 +8,9 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
-from deploy.guest import cpio
+from deploy.guest import cpio, nvidia
 from deploy.guest.build import FILES, write_image
+from deploy.guest.settings import check_image, check_settings, check_volume
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.operators.roster import MAX_ROSTER, parse_operators, peek_roster
@@ -44,8 +45,14 @@ def bind(
         raise MalformedError(Reason.MALFORMED, "the bound image needs its own folder", next_step="Change --out.")
     files = {name: read_bytes(image / name, f"{name} from `make guest`", 2 << 30) for name in FILES}
     measured = measured_files(worker, minimum_roster, scratch_disk=scratch_disk, roles=roles)
+    settings = _settings(worker)
+    files["cmdline"] += kernel_arguments(settings, acpi_programs=acpi_programs).encode()
+    check_image(
+        settings,
+        nvidia_driver=nvidia.starts_driver(files["initrd"]),
+        acpi_programs=_NO_ACPI_PROGRAMS.encode() not in files["cmdline"],
+    )
     files["initrd"] += cpio.archive({f"measured/{name}": data for name, data in measured.items()})
-    files["cmdline"] += kernel_arguments(_settings(worker), acpi_programs=acpi_programs).encode()
     write_image(out, files)
     (out / ROLES).write_text(" ".join(sorted(set(roles))) + "\n")  # for `attest measure`
 
@@ -94,6 +101,7 @@ def measured_files(
 def make_volume(worker: Path, **members: str | bool) -> bytes:
     """One machine's volume. ``members`` are those that worker.toml does not have; empty ones are left out."""
     settings = _settings(worker)
+    check_volume(settings, worker, enrol=bool(members.get("enrol")))
     vendors = worker / volume.ENDORSEMENTS
     document = {
         "address": volume.DHCP,
@@ -110,20 +118,7 @@ def make_volume(worker: Path, **members: str | bool) -> bytes:
 def _settings(worker: Path) -> dict[str, Any]:
     load_config(worker)
     settings: dict[str, Any] = parse_toml(read_bytes(worker / CONFIG_NAME, CONFIG_NAME), CONFIG_NAME).rest()
-    if "development" in settings:
-        raise MalformedError(
-            Reason.UNSUPPORTED,
-            "the guest has no imitated chip",
-            next_step=f"In {CONFIG_NAME}, replace [development] with [sev-snp], [tdx] or [tpm2].",
-        )
-    for section in settings.values():
-        for name in ("endorsements", "collateral") if isinstance(section, dict) else ():
-            if name in section and Path(section[name]).parts[:1] != (volume.ENDORSEMENTS,):
-                raise MalformedError(
-                    Reason.MALFORMED,
-                    f"the guest would not find {section[name]}",
-                    next_step=f"Move it into the folder {volume.ENDORSEMENTS}, and change `{name}` in {CONFIG_NAME}.",
-                )
+    check_settings(settings)
     return settings
 
 

@@ -33,13 +33,16 @@ _CMDLINE = (
 )
 # Emulated firmware hashes the initrd slowly, so it has only the modules that reach the root. NVMe is built in.
 _FOR_THE_ROOT = ("loop", "squashfs", "virtio_blk", "virtio_scsi", "sd_mod", "hv_storvsc", "pci-hyperv")
+# The guest has no modprobe, and a cipher is not among the dependencies of the driver that asks for it by name.
+# So all ciphers come first: sev-guest needs gcm(aes) while it loads, and aesni-intel provides that.
+_CIPHERS = ("aesni-intel", "sha256-ssse3", "xts", "cts")
 _FOR_THE_WORKER = (
-    *("overlay", "fuse", "vmw_vsock_virtio_transport", "sev-guest", "tdx-guest"),
-    *("aesni-intel", "sha256-ssse3", "xts", "cts", "dm-crypt", "dm-integrity"),
+    *_CIPHERS,
+    *("overlay", "fuse", "vmw_vsock_virtio_transport", "sev-guest", "tdx-guest", "dm-crypt", "dm-integrity"),
     *("virtio_net", "wireguard"),
     *("hv_netvsc", "mana", "mlx4_en", "mlx5_core"),  # Azure
     *("gve", "idpf"),  # Google Cloud
-    *("ena", "ixgbevf"),  # AWS
+    *("ena", "ixgbevf"),  # Amazon's and Intel's virtual network cards
 )
 _PREFIX = "opt/keyquorum"
 _UNUSED = (
@@ -171,6 +174,7 @@ def _configure(root: Path) -> None:
     authorities = sorted(root.glob("usr/share/ca-certificates/mozilla/*.crt"), key=bytes)
     (root / "etc/ssl/certs/ca-certificates.crt").write_bytes(b"\n".join(each.read_bytes() for each in authorities))
     (root / "usr/lib/ssl").mkdir(exist_ok=True)
+    (root / "usr/lib/ssl/cert.pem").unlink(missing_ok=True)  # the package openssl has this link
     (root / "usr/lib/ssl/cert.pem").symlink_to("/etc/ssl/certs/ca-certificates.crt")
 
 

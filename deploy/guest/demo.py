@@ -34,6 +34,9 @@ def _genuine(cluster: Trial, step: Callable[[str], None]) -> None:
     cluster.client.key_create(KEY)
     started = time.monotonic()
     with cluster.boot(cluster.volume(enrol=True)) as machine:
+        modules = machine.expect("kernel modules")
+        step(f"the kernel loaded {modules['loaded']}")
+        step(f"this machine has no hardware for {modules['without_hardware']}")
         firmware = cluster.enrol(machine)
         step("the operator enrolled the machine's TPM, and signs these values, computed from the image's files:")
         for name, value in cluster.accept_image(firmware).items():

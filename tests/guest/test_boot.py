@@ -218,8 +218,9 @@ def test_the_nvidia_variant_runs_its_driver_and_does_not_start_without_a_gpu(clu
     (worker / "worker.toml").write_text((worker / "worker.toml").read_text() + "[nvidia-gpu]\n")
     bind(built_nvidia, worker, tmp_path / "image")
     with cluster.boot(image=tmp_path / "image") as machine:
+        absent = machine.expect("kernel modules")["without_hardware"].split()
         error = machine.expect('"error"')["error"]
-    assert "nvidia.ko': No such device" in machine.console.read_text(), "the kernel linked and started the module"
+    assert "nvidia" in absent, "the kernel linked and started the module"
     assert "drivernotloaded" in json.dumps(error).lower().replace(" ", ""), "the worker found the driver's library"
 
 

@@ -30,6 +30,10 @@ echo c >/proc/sysrq-trigger
 """
 
 
+def module(folder, name):
+    return lzma.decompress(next(folder.rglob(f"{name}.ko.xz")).read_bytes())
+
+
 @pytest.fixture(scope="module")
 def image(tmp_path_factory):
     if not os.environ.get("KEYQUORUM_GUEST") or not shutil.which("mksquashfs"):
@@ -38,8 +42,9 @@ def image(tmp_path_factory):
     wanted = {path: pin for path, pin in pinned("root", "tools").items() if "busybox" in path or "linux-image" in path}
     Archive(ROOT / "build/guest-cache").unpack(wanted, folder)
     root, busybox = folder / "root", folder / "usr/bin/busybox"
-    for name in ("dev", "proc", "sys", "run", "tmp", "usr/bin", "usr/sbin"):
+    for name in ("dev", "proc", "sys", "run", "tmp", "usr/bin", "usr/sbin", "usr/lib/modules"):
         (root / name).mkdir(parents=True)
+    (root / "usr/lib/modules/configfs.ko").write_bytes(module(folder, "configfs"))
     shutil.copy(busybox, root / "usr/sbin")
     (root / "usr/bin/python").touch(0o755)
     (root / "usr/bin/python").write_text(WORKER)
@@ -50,21 +55,23 @@ def image(tmp_path_factory):
         "busybox": busybox.read_bytes(),
         "root.sha256": f"{digest}  /root.squashfs\n".encode(),
     }
-    for name in ("loop", "squashfs", "virtio_blk", "configfs"):
-        files[f"modules/{name}.ko"] = lzma.decompress(next(folder.rglob(f"{name}.ko.xz")).read_bytes())
+    for name in ("loop", "squashfs", "virtio_blk"):
+        files[f"modules/{name}.ko"] = module(folder, name)
     (folder / "initrd").write_bytes(cpio.archive(files, programs=("init", "busybox")))
     return folder
 
 
-def console_of(image, *options, sysrq=b"", arguments="", root_bus="pcie.0"):
+def console_of(image, *options, sysrq=b"", arguments="", root_bus="pcie.0", modules=None, starts=True):
     """Boots without a network, and sends the key ``sysrq`` again and again until the machine stops."""
+    more = {f"modules/{number:02}-{name}.ko": data for number, (name, data) in enumerate((modules or {}).items())}
+    (image / "booted").write_bytes((image / "initrd").read_bytes() + cpio.archive(more))
     monitor, theirs = socket.socketpair()
     cmdline = _CMDLINE + arguments
     command = [
         *("qemu-system-x86_64", "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none", "-m", "256"),
         *("-accel", "tcg", "-machine", "q35,smm=off,sata=off"),
         *("-chardev", f"stdio,id=console,logfile={image}/console", "-serial", "chardev:console"),
-        *("-kernel", next(image.glob("boot/vmlinuz-*")), "-initrd", image / "initrd", "-append", cmdline),
+        *("-kernel", next(image.glob("boot/vmlinuz-*")), "-initrd", image / "booted", "-append", cmdline),
         *("-drive", f"if=none,id=root,format=raw,readonly=on,file={image}/root.squashfs"),
         *("-chardev", f"socket,id=monitor,fd={theirs.fileno()}", "-mon", "monitor,mode=control", *options),
         *("-device", f"virtio-blk-pci,drive=root,serial=keyquorum-root,bus={root_bus}"),
@@ -85,7 +92,7 @@ def console_of(image, *options, sysrq=b"", arguments="", root_bus="pcie.0"):
         finally:
             machine.kill()
     console = (image / "console").read_text(errors="replace")
-    assert "the job has ended" in console
+    assert ("the job has ended" in console) is starts, console
     return console
 
 
@@ -118,3 +125,21 @@ def test_only_evidence_that_covers_acpi_tables_lets_their_programs_read_memory(i
 def test_a_disk_behind_a_root_port_works_without_acpi_programs(image):
     port = "-device", "pcie-root-port,id=p1,chassis=1"
     assert "has ended" in console_of(image, *port, root_bus="p1", arguments=kernel_arguments(["sev-snp"]))
+
+
+def test_missing_hardware_is_no_error(image):
+    console = console_of(image, modules={name: module(image, name) for name in ("hv_vmbus", "hv_netvsc")})
+    assert '"loaded": "loop squashfs virtio_blk configfs", "without_hardware": "hv_vmbus hv_netvsc"' in console
+    assert '"error"' not in console
+
+
+def test_a_module_that_comes_before_its_dependency_stops_the_machine(image):
+    console = console_of(image, modules={"sev-guest": module(image, "sev-guest")}, starts=False)
+    assert "the kernel module sev-guest did not load: unknown symbol" in console
+    assert "Unknown symbol tsm_" in console
+
+
+def test_a_driver_that_cannot_start_an_existing_device_stops_the_machine(image):
+    # Like a failing sev-guest on SEV-SNP, this module answers "No such device" although its platform device exists.
+    console = console_of(image, modules={"serial8250": module(image, "hv_vmbus")}, starts=False)
+    assert "serial8250 did not load: it cannot start its device (No such device)" in console

@@ -173,6 +173,7 @@ def _environment(folder: ScratchFolder, resources: Resources, gpus: Mapping[int,
         devices = os.environ.get("CUDA_VISIBLE_DEVICES") or ",".join(str(number) for number in range(resources.gpus))
         out["CUDA_VISIBLE_DEVICES"] = devices if gpus is None else ",".join(gpus.values())
         out["CUPY_CACHE_DIR"] = str(folder.tmp / "cupy")
+        out["TRITON_CACHE_DIR"] = str(folder.tmp / "triton")  # in HOME, it would come back as a result
     else:
         out["CUDA_VISIBLE_DEVICES"] = ""
     return out

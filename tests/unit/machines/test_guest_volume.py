@@ -10,9 +10,11 @@ import tomllib
 import pytest
 
 from deploy.guest import cpio
-from deploy.guest.binding import kernel_arguments, make_volume, measured_files
+from deploy.guest.binding import bind, kernel_arguments, make_volume, measured_files
+from deploy.guest.build import _FOR_THE_WORKER, FILES
 from deploy.guest.packages import Archive, digest_of, pinned
 from deploy.guest.toolbox import run
+from deploy.images.role_files import ROOT
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import RELEASE, sign_roster
@@ -169,6 +171,78 @@ def test_files_that_the_guest_would_miss_are_named(worker):
     (worker / "worker.toml").write_text(CONFIG.replace("endorsements/amd", "amd"))
     with pytest.raises(MalformedError, match="would not find amd"):
         measured_files(worker, 1)
+
+
+TPM = '[tpm2]\nak_handle = "0x81010100"\npcrs = [0]\n'
+SERVICE = "[[service-tokens.services]]\n"
+INTEL = SERVICE + 'api = "intel"\nurl = "https://intel.example"\n'
+CCEL = '[tdx]\nevent_log = "/sys/firmware/acpi/tables/data/CCEL"\n'
+
+
+@pytest.mark.parametrize(
+    ("settings", "why"),
+    [
+        ('[development]\ndir = "chip"', "imitated chip"),
+        ("[nitro]", "enclave"),
+        ("[sev-snp]\n[nitro-tpm]", "AWS's program"),
+        ("[sev-snp]\n[az-snp-vtpm]", "only one of them"),
+        ("[nvidia-gpu]", "none of them measures"),
+        ("[tdx]\n[nvidia-gpu]", "no NVIDIA driver"),
+        ('[tdx]\n[nvidia-gpu]\nnscq = "nscq.so"', "NVSwitch"),
+        ("[az-tdx-vtpm]", "Azure's devices"),
+        (CCEL, "does not show this log"),
+        (CCEL + 'runtime_log = "/run/events"', "RTMR3"),
+        ("[tdx]\nquoting_port = 4050", "from the hypervisor"),
+        ('[tdx]\ncollateral = "endorsements/../intel.json"', "would not find"),
+        ('[sev-snp]\ndevice = "/dev/sev"', "has no /dev/sev"),
+        ('[sev-snp]\nreport_dir = "reports"', "has no reports"),
+        (TPM + 'tcti = "tabrmd"', "has no tabrmd"),
+        (TPM + 'event_log = "log.bin"', "has no log.bin"),
+        ('[az-snp-vtpm]\nmetadata = "http://127.0.0.1:1"', "no such service"),
+        (f'[tdx]\n{SERVICE}api = "program"\nprogram = "token"', "its own programs"),
+        (f'[tdx]\n{INTEL}api_key_file = "key"', "would not find key"),
+        (f'[sev-snp]\n{INTEL}api_key_file = "endorsements/api.key"', "the service intel needs"),
+        ('scratch = "/mnt/jobs"\n[tdx]', "no such folder"),
+        ('cache = "/var/cache/worker"\n[tdx]', "cannot write there"),
+    ],
+)
+def test_bind_refuses_what_the_image_cannot_serve(worker, settings, why):
+    (worker / "worker.toml").write_text(CONFIG.partition("[sev-snp]")[0] + settings)
+    for name in FILES:
+        (worker / name).touch()
+    with pytest.raises(MalformedError, match=why):
+        bind(worker, worker, worker / "bound", acpi_programs=False)
+    assert not (worker / "bound").exists()
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        f'{CCEL}{INTEL}api_key_file = "endorsements/api.key"',
+        '[az-snp-vtpm]\ntcti = "device:/dev/tpm0"\n[nvidia-gpu]',
+        f'scratch = "/dev/shm"\ncache = "cache"\n[sev-snp]\n{TPM}[nodes]\nmtu = 1400',
+    ],
+)
+def test_bind_accepts_what_the_image_can_serve(worker, settings, monkeypatch):
+    (worker / "worker.toml").write_text(CONFIG.partition("[sev-snp]")[0] + settings)
+    for name in FILES:
+        (worker / name).touch()
+    (worker / "initrd").write_bytes(cpio.archive({"nvidia": (ROOT / "deploy/guest/init-nvidia").read_bytes()}))
+    monkeypatch.setattr("deploy.guest.binding.write_image", lambda out, files: out.mkdir())  # a disk has 1 GiB
+    bind(worker, worker, worker / "bound")
+    assert (worker / "bound/roles").read_text() == "agent worker\n"
+
+
+def test_a_volume_must_have_what_its_settings_need(worker):
+    with pytest.raises(MalformedError, match="cannot serve --enrol"):
+        make_volume(worker, enrol=True)
+    (worker / "endorsements/amd/vcek.der").unlink()
+    with pytest.raises(MalformedError, match="would not find endorsements/amd"):
+        make_volume(worker)
+
+
+def test_the_snp_driver_loads_after_its_cipher():
+    assert _FOR_THE_WORKER.index("aesni-intel") < _FOR_THE_WORKER.index("sev-guest")
 
 
 def test_an_archive_does_not_depend_on_the_order_of_its_files():
