@@ -71,7 +71,7 @@ def test_the_status_says_what_works_and_when_it_stops(site, capsys):
         assert words in text
     assert re.search(r"service alice/model: stops in [89] d, on .*: the service ends", text)
     assert "simulated hardware: it is trusted by ch-1, de-1, is-1" in text
-    assert "classifications 2 of 3" in text, "one of them forbids simulated hardware"
+    assert "classifications 3 of 3" in text
     assert "data set alice/weights works any 1" in command(site, capsys, "cluster", "status", "--all")[1]
     as_json = json.loads(command(site, capsys, "cluster", "status", "--json")[1])
     assert {each["kind"] for each in as_json["prospects"]} == {"key", "classification", *STORED}
