@@ -42,9 +42,21 @@ def image(tmp_path_factory):
     wanted = {path: pin for path, pin in pinned("root", "tools").items() if "busybox" in path or "linux-image" in path}
     Archive(ROOT / "build/guest-cache").unpack(wanted, folder)
     root, busybox = folder / "root", folder / "usr/bin/busybox"
-    for name in ("dev", "proc", "sys", "run", "tmp", "usr/bin", "usr/sbin", "usr/lib/modules"):
+    for name in (
+        "dev",
+        "proc",
+        "sys",
+        "run",
+        "tmp",
+        "usr/bin",
+        "usr/sbin",
+        "usr/lib/modules",
+        "usr/lib/nvidia/modules",
+    ):
         (root / name).mkdir(parents=True)
     (root / "usr/lib/modules/configfs.ko").write_bytes(module(folder, "configfs"))
+    for name in ("nvidia", "nvidia-uvm"):  # a driver without hardware stands in
+        (root / f"usr/lib/nvidia/modules/{name}.ko").write_bytes(module(folder, "hv_vmbus"))
     shutil.copy(busybox, root / "usr/sbin")
     (root / "usr/bin/python").touch(0o755)
     (root / "usr/bin/python").write_text(WORKER)
@@ -52,6 +64,7 @@ def image(tmp_path_factory):
     digest = hashlib.sha256((folder / "root.squashfs").read_bytes()).hexdigest()
     files = {
         "init": (ROOT / "deploy/guest/init").read_bytes(),
+        "nvidia": (ROOT / "deploy/guest/init-nvidia").read_bytes(),
         "busybox": busybox.read_bytes(),
         "root.sha256": f"{digest}  /root.squashfs\n".encode(),
     }
@@ -129,7 +142,8 @@ def test_a_disk_behind_a_root_port_works_without_acpi_programs(image):
 
 def test_missing_hardware_is_no_error(image):
     console = console_of(image, modules={name: module(image, name) for name in ("hv_vmbus", "hv_netvsc")})
-    assert '"loaded": "loop squashfs virtio_blk configfs", "without_hardware": "hv_vmbus hv_netvsc"' in console
+    assert '"loaded": "loop squashfs virtio_blk configfs"' in console
+    assert '"without_hardware": "hv_vmbus hv_netvsc nvidia nvidia-uvm"' in console
     assert '"error"' not in console
 
 
