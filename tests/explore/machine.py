@@ -168,7 +168,7 @@ def repeatable() -> Iterator[None]:
         mock.patch("keyquorum_core.ceremony.rebuild.seal", seal_once),
         mock.patch("keyquorum_core.ceremony.make.new_parts", new_parts),
         mock.patch("keyquorum_core.backup.testimony.sign", sign_once),
-        mock.patch("keyquorum_custodian.ceremonies.context.sign_to_get_back", sign_once),
+        mock.patch("keyquorum_custodian.ceremonies.context.sign", sign_once),
         mock.patch.object(Making, "_make_key", make_key_once),
         mock.patch.object(Rebuilding, "propose", propose_once),
     ):

@@ -3,7 +3,6 @@
 - ``hpke``: hybrid public-key encryption, post-quantum and classical
 - ``outer_kem``: an optional second layer of that encryption
 - ``signing``: hybrid signatures, and signed envelopes
-- ``own_signatures``: signatures that a process need not verify, because it made them
 - ``signed_record``: the base class of records that one identity signs
 - ``delegate``: who signs a document in its owner's place
 - ``keywrap``: encrypts key files with a passphrase

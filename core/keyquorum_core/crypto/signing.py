@@ -12,6 +12,7 @@ from __future__ import annotations
 import base64
 import hmac
 import json
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Final, NoReturn, TypeAlias
@@ -20,7 +21,6 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey, MLDSA65PublicKey
 
-from keyquorum_core.crypto.own_signatures import is_own, remember
 from keyquorum_core.encoding.members import Kind
 from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.encoding.transcript import H, transcript
@@ -46,7 +46,6 @@ __all__ = [
     "set_apart",
     "sign",
     "sign_many",
-    "sign_to_get_back",
 ]
 
 ML_DSA_CONTEXT: Final = b"keyquorum/v1"
@@ -133,18 +132,33 @@ class PublicIdentity:
         """The ML-DSA-65 public key: 1,952 bytes."""
         return self._raw[32:]
 
+    def verify(self, message: bytes, ed25519_signature: bytes, ml_dsa_signature: bytes) -> None:
+        """Verify both signatures of ``message``. Raises :class:`RefusedError` (``SIGNATURE``) if either is wrong."""
+        if algorithm := self._failed_algorithm(message, ed25519_signature, ml_dsa_signature):
+            raise _bad_signature("the message", algorithm, self)
+
     def verifies(self, message: bytes, ed25519_signature: bytes, ml_dsa_signature: bytes) -> str:
-        """Verify both signatures.
+        """Deprecated: use :meth:`verify`. The result of this method is true for a FORGERY.
 
         Returns the name of the first algorithm whose signature is wrong, or ``""`` if both are right.
         """
+        # Python hides a DeprecationWarning in libraries, and a caller that trusts the name accepts only forgeries.
+        warnings.warn(
+            "PublicIdentity.verifies() is deprecated: its result is true for a forgery. Use verify(), which raises.",
+            FutureWarning,
+            stacklevel=2,
+        )
+        return self._failed_algorithm(message, ed25519_signature, ml_dsa_signature)
+
+    def _is_valid(self, message: bytes, ed25519_signature: bytes, ml_dsa_signature: bytes) -> bool:
+        return not self._failed_algorithm(message, ed25519_signature, ml_dsa_signature)
+
+    def _failed_algorithm(self, message: bytes, ed25519_signature: bytes, ml_dsa_signature: bytes) -> str:
         if not self._ed25519_verifies(message, ed25519_signature):
             return "Ed25519"
         return "" if self._ml_dsa_verifies(message, ml_dsa_signature) else "ML-DSA-65"
 
     def _ed25519_verifies(self, message: bytes, signature: bytes) -> bool:
-        if is_own(self.ed25519, message, signature):
-            return True
         try:
             self._ed25519.verify(signature, message)
         except InvalidSignature:
@@ -152,8 +166,6 @@ class PublicIdentity:
         return True
 
     def _ml_dsa_verifies(self, message: bytes, signature: bytes) -> bool:
-        if is_own(self.ml_dsa_65, message, signature):
-            return True
         try:
             self._ml_dsa.verify(signature, message, ML_DSA_CONTEXT)
         except InvalidSignature:
@@ -250,15 +262,6 @@ def pae(payload_type: str, payload: bytes) -> bytes:
 def sign(identity: Identity, payload_type: str, payload: bytes) -> bytes:
     """Sign a payload. Returns a DSSE envelope (RFC 8785 JSON, UTF-8) with the identity's two signatures."""
     return sign_many((identity,), payload_type, payload)
-
-
-def sign_to_get_back(identity: Identity, payload_type: str, payload: bytes) -> bytes:
-    """:func:`sign`, for a document that soon comes back to its signer. These signatures are not verified then."""
-    message = pae(payload_type, payload)
-    pair = identity.sign_pair(message)
-    remember(identity.public.ed25519, message, pair[0])
-    remember(identity.public.ml_dsa_65, message, pair[1])
-    return _envelope(payload_type, payload, _with_hints(identity.public, pair))
 
 
 def sign_many(identities: Iterable[Identity], payload_type: str, payload: bytes) -> bytes:
@@ -370,7 +373,7 @@ class Unverified:
                 actual=f"{len(signatures)} signatures",
                 next_step="Sign it again with both keys of one identity.",
             )
-        failed = signer.verifies(pae(self.payload_type, self.payload), signatures[0][1], signatures[1][1])
+        failed = signer._failed_algorithm(pae(self.payload_type, self.payload), signatures[0][1], signatures[1][1])
         if failed:
             raise _bad_signature(what, failed, signer)
         return self.payload
@@ -481,14 +484,14 @@ def keep_signatures(
     remaining = []
     for (hint, ed25519), (_, ml_dsa) in pairs:
         named = by_hint.get(hint[:16])
-        if named is not None and not named.verifies(message, ed25519, ml_dsa):
+        if named is not None and named._is_valid(message, ed25519, ml_dsa):
             valid.setdefault(named, (ed25519, ml_dsa))
         else:
             remaining.append((ed25519, ml_dsa))
     # No signature covers the hints, so the coordinator could enter a document with false ones in the ledger.
     for signer in set(search).intersection(wanted).difference(valid):
         for pair in remaining:
-            if not signer.verifies(message, *pair):
+            if signer._is_valid(message, *pair):
                 valid[signer] = pair
                 break
     kept = [each for each in wanted if each in valid][:MAX_SIGNERS]

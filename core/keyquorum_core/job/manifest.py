@@ -21,7 +21,7 @@ from keyquorum_core.crypto.signing import (
     PublicIdentity,
     open_envelope,
     peek_payload,
-    sign_to_get_back,
+    sign,
 )
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import (
@@ -379,7 +379,7 @@ def peek_manifest(envelope: bytes) -> Manifest:
 def sign_manifest(manifest: Manifest, identity: Identity) -> bytes:
     """A DSSE envelope. Raises :class:`RefusedError` (``UNKNOWN_OWNER``) unless the manifest names ``identity``."""
     _check_owner(manifest, identity.public)
-    return sign_to_get_back(identity, MANIFEST_TYPE, payload(manifest))
+    return sign(identity, MANIFEST_TYPE, payload(manifest))
 
 
 def open_manifest(envelope: bytes, owner: PublicIdentity) -> tuple[Manifest, bytes]:

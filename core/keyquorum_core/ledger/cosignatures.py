@@ -19,7 +19,6 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PrivateKey
 
-from keyquorum_core.crypto.own_signatures import remember
 from keyquorum_core.encoding.transcript import u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.checkpoints import Checkpoint
@@ -201,9 +200,6 @@ class Cosigner:
         first, second = self._keys
         message = cosignature_message(checkpoint.text(), now)
         signature, line = self._ed25519.sign(message), sign_ml_dsa_44(second, self._ml_dsa_44, checkpoint, now)
-        # Both come back with the cosignatures of the others.
-        remember(first.public, message, signature)
-        remember(second.public, _ml_dsa_message(second, checkpoint, now), line.signature[8:])
         return NoteSignature(first.name, first.key_id, u64be(now) + signature), line
 
     def __repr__(self) -> str:

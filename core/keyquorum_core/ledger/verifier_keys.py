@@ -24,7 +24,6 @@ from typing import Final
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PublicKey
 
-from keyquorum_core.crypto.own_signatures import is_own
 from keyquorum_core.crypto.signing import ed25519_public
 from keyquorum_core.encoding.strict_json import is_canonical_base64
 from keyquorum_core.errors import MalformedError, Reason
@@ -163,8 +162,6 @@ class VerifierKey:
 
     def verifies(self, message: bytes, signature: bytes) -> bool:
         """Whether ``signature`` is this key's signature of ``message``. It has 64 or 2420 bytes and no timestamp."""
-        if is_own(self.public, message, signature):
-            return True
         return _verifies(self.type, self.public, bytes(message), bytes(signature))
 
 

@@ -18,7 +18,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import MOVES, State, Step
 from keyquorum_core.changes.cancellations import COMPLETED, ceremony_topic
 from keyquorum_core.changes.epochs import Span, key_topic
-from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign_to_get_back
+from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_key
@@ -232,7 +232,7 @@ class CeremonySeat:
         return statement
 
     def sign(self, payload_type: str, payload: bytes) -> bytes:
-        return sign_to_get_back(self.identity, payload_type, payload)
+        return sign(self.identity, payload_type, payload)
 
     @staticmethod
     def digest(step: Step, items: Iterable[bytes]) -> bytes:

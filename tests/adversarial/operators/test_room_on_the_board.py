@@ -85,7 +85,7 @@ def test_a_roster_stays_readable_with_more_signers_than_an_envelope_holds(scene)
 @pytest.mark.parametrize("form", [bytes, without_hints])
 @pytest.mark.parametrize("by_per", [False, True])
 def test_invented_operators_do_not_multiply_the_work(scene, monkeypatch, form, by_per):
-    made, checks, verifies = invented(scene, strangers()), [], PublicIdentity.verifies
+    made, checks, verifies = invented(scene, strangers()), [], PublicIdentity._failed_algorithm
     envelope, payload = form(sign_roster(made, strangers())), made.payload()
     if by_per:
         scene.board.post(sign_roster(made, [key_of(scene, "per")]))
@@ -94,7 +94,7 @@ def test_invented_operators_do_not_multiply_the_work(scene, monkeypatch, form, b
         checks.append(message.endswith(payload))
         return verifies(signer, message, *pair)
 
-    monkeypatch.setattr(PublicIdentity, "verifies", counted)
+    monkeypatch.setattr(PublicIdentity, "_failed_algorithm", counted)
     if by_per:
         scene.board.post(envelope)
     else:

@@ -189,7 +189,7 @@ def test_a_threshold_that_makes_no_sense_is_refused(threshold: int) -> None:
 
 def test_ml_dsa_signs_under_the_product_context() -> None:
     assert ML_DSA_CONTEXT == b"keyquorum/v1"
-    assert ALICE.public.verifies(b"m", *ALICE.sign_pair(b"m")) == ""
+    ALICE.public.verify(b"m", *ALICE.sign_pair(b"m"))
 
 
 def test_identities_compare_by_bytes_and_are_parsed_once() -> None:
@@ -231,3 +231,19 @@ def test_an_envelope_that_was_read_before_still_needs_its_type_and_size():
         peek_payload(GOOD, "text/plain", "example")
     with pytest.raises(MalformedError, match="too large"):
         peek_payload(GOOD, KIND, "example", len(GOOD) - 1)
+
+
+@pytest.mark.parametrize(("half", "algorithm"), [(0, "Ed25519"), (1, "ML-DSA-65")])
+def test_verify_raises_if_either_signature_is_wrong(half, algorithm):
+    pair = list(ALICE.sign_pair(b"m"))
+    pair[half] = ALICE.sign_pair(b"another")[half]
+    with pytest.raises(RefusedError, match=algorithm) as caught:
+        ALICE.public.verify(b"m", *pair)
+    assert caught.value.reason is Reason.SIGNATURE
+
+
+@pytest.mark.parametrize(("message", "result"), [(b"m", ""), (b"forged", "Ed25519")])
+def test_verifies_keeps_its_result_and_names_its_successor(message, result):
+    with pytest.warns(FutureWarning, match=r"Use verify\(\)") as warned:
+        assert ALICE.public.verifies(message, *ALICE.sign_pair(b"m")) == result
+    assert warned[0].filename == __file__

@@ -43,7 +43,7 @@ from keyquorum_core.changes.cancellations import COMPLETED, Cancellation, ceremo
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.crypto.hpke import Suite, suite_available
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many, sign_to_get_back
+from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
@@ -299,8 +299,6 @@ class Ceremonies:
 
     def sign(self, plan: CeremonyPlan) -> bytes:
         """The order: the plan with the signatures of the operators who are present."""
-        if len(self._operators) == 1:
-            return sign_to_get_back(self._operators[0].identity, PLAN_TYPE, plan.to_payload())
         return sign_many([each.identity for each in self._operators], PLAN_TYPE, plan.to_payload())
 
     async def send(self, order: bytes, progress: ProgressCallback) -> KeyRecord | Ended:
