@@ -72,7 +72,6 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "policy": policy.measure,
     "prepare": prepare.measure,
     "ceremonies": ceremonies.measure,
-    "rotation-limit": ceremonies.measure_limit,
     "capacity": capacity.measure,
     "growth": growth.measure,
     "first-status": growth.measure_first_status,

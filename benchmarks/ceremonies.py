@@ -3,8 +3,7 @@
 - ``rotation``: the time from an operator's order until the certificate is verified. The key has five custodians, and
   one of them is distant (:mod:`benchmarks.support.distance`). A rotation waits for three round trips to it. The
   target is these, plus 150 ms for everything else. An empty call in the same turn measures the round trip.
-  ``processor_ms`` is each role's processor time for a rotation. :func:`measure_limit` shows how much of it the promises
-  force.
+  ``processor_ms`` is each role's processor time for a rotation.
 - ``releases``: an owner's requests for a key while that key is rotated again and again, and the same requests without
   rotations, in turns.
 - ``repair``: 16 custodians restore one that lost 10 000 seeds, the maximum for a custodian. The floor is the necessary
@@ -19,21 +18,15 @@ import hashlib
 import os
 import shutil
 import sqlite3
-import subprocess
-import sys
 import time
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 import keyquorum
 from benchmarks.release import JURISDICTIONS, cpu_seconds, lift_quota, open_parties
-from benchmarks.support.bare_rotation import REASONS, BareRotations
 from benchmarks.support.distance import Distance, move_away
 from benchmarks.support.floor import percentile
 from keyquorum.aio import AsyncClient, connect
@@ -44,9 +37,7 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import Layout, create
 from keyquorum_runtime.tls import connections as tls
-from tests.support.releases import FIRST, extract, python_path
 
-ROOT = Path(__file__).resolve().parents[1]
 KEY = "bench"
 FIVE = tuple((f"c-{i + 1}", JURISDICTIONS[i]) for i in range(5))
 FAR = "c-5"
@@ -55,8 +46,7 @@ TARGET_ROUND_TRIPS = 3
 TARGET_MS = 150.0
 TARGET_P99 = 2.0
 TARGET_REPAIR_S = 10.0
-TURNS = 7
-"""Single rotations vary by a tenth or more. With three turns, the ratio to release 0.1 varies almost as much."""
+
 
 SEVENTEEN = tuple((f"c-{i + 1:02}", JURISDICTIONS[i % len(JURISDICTIONS)]) for i in range(17))
 _IDS = [name for name, _ in SEVENTEEN]
@@ -144,100 +134,6 @@ async def _processor_time(client: AsyncClient, cluster: Cluster, count: int) -> 
         await asyncio.sleep(0.1)
     out = {role: _ms((seconds - before[role]) / count) for role, seconds in spent().items()}
     return {**out, "all": round(sum(out.values()), 1)}
-
-
-class _Rotating(Protocol):
-    def rotate(self) -> float:
-        """Returns the seconds of one rotation."""
-
-    def spent(self) -> Mapping[str, float]:
-        """Processor seconds so far."""
-
-
-class _Release:
-    """A cluster and its client (:mod:`benchmarks.support.rotating`), with the source in ``tree``."""
-
-    def __init__(self, stack: ExitStack, tree: Path, folder: Path) -> None:
-        self._client = stack.enter_context(
-            subprocess.Popen(
-                [sys.executable, "-P", ROOT / "benchmarks/support/rotating.py", folder],
-                env={**os.environ, "PYTHONPATH": python_path(tree)},
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                text=True,
-            )
-        )
-        coordinator, *custodians = map(int, self._line().split())
-        self._roles = {"client": [self._client.pid], "coordinator": [coordinator], "custodians": custodians}
-
-    def _line(self) -> str:
-        assert self._client.stdout is not None
-        return self._client.stdout.readline()
-
-    def rotate(self) -> float:
-        print(file=self._client.stdin, flush=True)
-        return float(self._line())
-
-    def spent(self) -> Mapping[str, float]:
-        return {role: cpu_seconds(pids) - cpu_seconds(()) for role, pids in self._roles.items()}
-
-
-def _in_turns(ways: Sequence[_Rotating], turns: int, count: int) -> list[tuple[float, dict[str, float]]]:
-    """For each way, the median seconds of a rotation, and its processor milliseconds."""
-    times: list[list[float]] = [[] for _ in ways]
-    spent: list[defaultdict[str, float]] = [defaultdict(float) for _ in ways]
-    for way in ways:
-        way.rotate()
-    for _ in range(turns):
-        for way, found, total in zip(ways, times, spent, strict=True):
-            time.sleep(1.2)  # the other cluster finishes what it does in the background
-            before = way.spent()
-            for _ in range(count):
-                found.append(way.rotate())
-                time.sleep(0.1)
-            for name, seconds in way.spent().items():
-                total[name] += seconds - before[name]
-    return [
-        (percentile(found, 0.5), {name: _ms(seconds / len(found)) for name, seconds in total.items()})
-        for found, total in zip(times, spent, strict=True)
-    ]
-
-
-def _both_releases(stack: ExitStack, scratch: Path) -> list[_Rotating]:
-    return [
-        _Release(stack, ROOT, scratch / "now"),
-        _Release(stack, extract(FIRST, scratch / "first"), scratch / "then"),
-    ]
-
-
-def beside_first_release(scratch: Path, *, turns: int = TURNS, count: int = 5) -> tuple[float, float]:
-    """The median seconds of a rotation without distance, now and in release 0.1. They are measured in turns."""
-    with ExitStack() as stack:
-        (now, _), (first, _) = _in_turns(_both_releases(stack, scratch), turns, count)
-    return now, first
-
-
-def measure_limit(scratch: Path, *, turns: int = TURNS, count: int = 5) -> dict[str, object]:
-    """Compares a rotation with that of release 0.1, and with the least that is possible
-    (:mod:`benchmarks.support.bare_rotation`)."""
-    with ExitStack() as stack:
-        ways = [*_both_releases(stack, scratch), stack.enter_context(BareRotations(scratch / "bare"))]
-        (now, ours), (first, theirs), (limit, forced) = _in_turns(ways, turns, count)
-    ours_in_all, theirs_in_all, forced_in_all = (round(sum(each.values()), 1) for each in (ours, theirs, forced))
-    return {
-        "rotation_ms": _ms(now),
-        "first_release_ms": _ms(first),
-        "limit_ms": _ms(limit),
-        "rotation_over_first_release": now / first,
-        "limit_over_first_release": limit / first,
-        "rotation_over_limit": now / limit,
-        "processor_ms": {
-            "rotation": {**ours, "all": ours_in_all},
-            "first_release": {**theirs, "all": theirs_in_all},
-            "forced": {**{item: f"{forced[item]}: {why}" for item, why in REASONS.items()}, "all": forced_in_all},
-            "above_forced": round(ours_in_all - forced_in_all, 1),
-        },
-    }
 
 
 # -- releases meanwhile ------------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from benchmarks import ceremonies, client, release
+from benchmarks import client, release
 from benchmarks.peers import tasks
 from tests.support.outside.programs import PATH
 
@@ -24,7 +24,6 @@ TARGETS: Final = {
     "empty job, to python -c pass": 12,
     "release, to its floor": 1.35,
     "key request, to its floor": 2.5,
-    "rotation, to release 0.1": 0.75,
 }
 
 
@@ -35,7 +34,6 @@ def measure(scratch: Path) -> dict[str, object]:
     found = dict(tasks.measure(_folder(scratch, "tasks")))
     found["release, to its floor"] = release.beside_floor(_folder(scratch, "release"))
     found["key request, to its floor"] = client.key_beside_floor(_folder(scratch, "key"))
-    found["rotation, to release 0.1"] = ceremonies.beside_first_release(_folder(scratch, "rotation"))
     return {name: _row(*found[name], target) for name, target in TARGETS.items()}
 
 

@@ -9,12 +9,14 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-__all__ = ["FIRST", "SECOND", "extract", "python_path", "unpack"]
+__all__ = ["FIRST", "SECOND", "THIRD", "extract", "python_path", "unpack"]
 
 FIRST = "6fa53a4"
 """The commit of the first release."""
 SECOND = "9fa55e6"
 """The commit of release 0.2."""
+THIRD = "eb8594e"
+"""The commit of release 0.3."""
 _ROOT = Path(__file__).resolve().parents[2]
 _MEMBERS = (
     "core",
@@ -54,7 +56,8 @@ def _isolate_with_own_source(folder: Path) -> None:
     """The worker starts its jail with ``python -I``, which ignores ``PYTHONPATH`` and would find today's source."""
     first = f"import runpy, sys; sys.path[:0] = {python_path(folder).split(os.pathsep)!r}\n"
     for file in (folder / "gpu_worker").rglob("*.py"):
-        text = file.read_text().replace('"-I", "-c", ', f'"-I", "-c", {first!r} + ')
+        inline = 'sys.executable, "-I", "-c", '
+        text = file.read_text().replace(inline, f"{inline}{first!r} + ")
         for module in re.findall(r'"-I", "-m", "(keyquorum[\w.]+)"', text):
             code = f"{first}runpy.run_module({module!r}, run_name='__main__', alter_sys=True)"
             text = text.replace(f'"-m", "{module}"', f'"-c", {code!r}')

@@ -25,7 +25,6 @@ class KeyMethods:
     async def keys(self) -> tuple[KeyRecord, ...]:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
         connection, profile = self._session.connection(), self._session.profile
-        connection.begin()
         claimed = to_verify(await keyring.fetch_keys(connection, profile))
         if not profile.roster.cluster_id:
             return claimed

@@ -15,9 +15,7 @@ This module imports only the table of commands, so that ``--help`` and ``--versi
 
 from __future__ import annotations
 
-import atexit
 import gc
-import os
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -158,11 +158,6 @@ class Connection(CoordinatorConnection):
                 await asyncio.gather(self._renewing, return_exceptions=True)
             await super().close()
 
-    def begin(self) -> None:
-        """Start to connect in gRPC's own threads, so that a command can load its next modules meanwhile."""
-        if self._workload is None:  # a workload first needs a certificate
-            self.channel.get_state(try_to_connect=True)
-
     async def ready(self, *, patient: bool = True) -> None:
         """A workload gets a token and logs in, unless it has done so. It then renews both in the background."""
         if (workload := self._workload) is None:

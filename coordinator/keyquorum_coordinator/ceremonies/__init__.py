@@ -5,7 +5,6 @@
 - ``driver``: the common part of all kinds
 - ``make``: *generate* and *rotate*
 - ``ahead``: saves round trips to a distant custodian
-- ``stream_steps``: sends short steps over the release streams
 - ``rebuild``: *repair* and *replace*
 - ``destroy``: *destroy*
 - ``scheduled_plans``: plans that a key's own policy orders

@@ -301,11 +301,6 @@ class Driver(ABC):
             for task in under_way.values():
                 task.cancel()
 
-    def forget_answers(self) -> None:
-        """The next :meth:`ask` asks every custodian, even if it has answered that step before."""
-        self._stored.clear()
-        self._unsaved.clear()
-
     async def write(self, work: Callable[[Session], object]) -> None:
         """Run ``work`` in a transaction that also stores the new answers."""
         answers = dict(self._unsaved)

@@ -5,7 +5,7 @@ custodians that can't be reached or lack the previous epoch, if the others can d
 and the key's policy allows it. Those custodians are then *stale*.
 
 The coordinator verifies the signatures on the certificate. It verifies those on other statements only after a failure,
-to name the custodian at fault. If the roster has a cluster id, a rotation even asks for them only after a failure.
+to name the custodian at fault.
 
 If the ceremony stops before the certificate is complete, it is cancelled everywhere. After that it can't be cancelled,
 because a custodian may have made the epoch active already. If the ledger decides, custodians activate the epoch when
@@ -17,12 +17,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
 import grpc.aio
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.ahead import Ahead, distant
@@ -30,13 +30,11 @@ from keyquorum_coordinator.ceremonies.driver import (
     GRACE,
     CeremonyProgress,
     Driver,
-    OvertakenError,
     StepAnswers,
     blaming,
     parse,
     stopped,
 )
-from keyquorum_coordinator.ceremonies.stream_steps import over_stream
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.keys.epochs import store_epoch
 from keyquorum_coordinator.storage.database import StaleRow
@@ -57,7 +55,6 @@ from keyquorum_core.ceremony.states import Kind, Step, phase
 from keyquorum_core.crypto.signing import merge, peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Making"]
 
@@ -66,47 +63,23 @@ LONG_STEP = 0.5
 _FEW_SEEDS = 40
 _MAX_STATEMENT = 1 << 17
 
-M = TypeVar("M", bound=Message)
 P = ParamSpec("P")
 T = TypeVar("T")
-
-_log = logger()
 
 
 @dataclass(frozen=True, slots=True)
 class _Carried:
-    """A statement that the coordinator only passes on. Custodians verify its signature, if it has one."""
+    """A statement that the coordinator only passes on. Custodians verify its signature."""
 
     step: Step
     custodian: str
     envelope: bytes
     payload_type: str
     what: str
-    blobs: tuple[bytes, ...] = ()
 
     def payload(self) -> bytes:
         """NOT VERIFIED."""
         return peek_payload(self.envelope, self.payload_type, self.what, MAX_CERTIFICATE)
-
-
-@dataclass(frozen=True, slots=True)
-class _Pass:
-    """One way through the steps up to the certificate. ``earlier`` is what the one without signatures has carried.
-
-    Without signatures, only custodians check keys, headers and commitments. The next pass finds the cause of a refusal.
-    """
-
-    unsigned: bool
-    earlier: Sequence[_Carried] = ()
-    carried: list[_Carried] = field(default_factory=list)
-
-    def carry(self, said: _Carried) -> None:
-        self.carried.append(said)
-        for each in self.earlier:
-            same_step = (each.step, each.custodian) == (said.step, said.custodian)
-            # The others would refuse it as another request, and the liar would not be named.
-            if same_step and (each.payload(), each.blobs) != (said.payload(), said.blobs):
-                raise RefusedError(Reason.CEREMONY, f"the custodian changed its {said.what} when it had to sign")
 
 
 class Making(Driver):
@@ -141,16 +114,15 @@ class Making(Driver):
             self.tell(CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", 0, len(signers), certificate))
         first: dict[str, asyncio.Task[Message | None]] = {}
 
-        async def try_once(link: Link, sent: Awaitable[bytes | None] | None) -> Message | None:
+        async def try_once(link: Link) -> Message | None:
             with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):  # the next attempt finds the reason
-                return await self._answer(link, Step.ACTIVATE, request, pb.ActivateResponse, sent)
+                return await link.ceremonies.Activate(request, timeout=self._timeout(Step.ACTIVATE))
             return None
 
         async def activated() -> bool:
             """Custodians activate only a decided epoch."""
             for link in (self.links[name] for name in signers if name in self.links):
-                sent = self._send(link, Step.ACTIVATE, request)  # at once, so in one message with the cosignatures
-                first[link.id] = asyncio.create_task(try_once(link, sent))
+                first[link.id] = asyncio.create_task(try_once(link))
             waiting = set(first.values())
             while waiting:
                 ended, waiting = await asyncio.wait(waiting, timeout=GRACE, return_when=asyncio.FIRST_COMPLETED)
@@ -162,7 +134,7 @@ class Making(Driver):
         async def activate(link: Link) -> Message:
             answer = await first.pop(link.id) if link.id in first else None
             if answer is None:
-                answer = await self._call(link, Step.ACTIVATE, request, pb.ActivateResponse, short=False)
+                answer = await link.ceremonies.Activate(request, timeout=self._timeout(Step.ACTIVATE))
             return answer
 
         try:
@@ -188,25 +160,9 @@ class Making(Driver):
             progress = CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", len(answers), total, certificate)
             self.tell(replace(progress, statements=stated))
 
-    async def _call(self, link: Link, step: Step, request: Message, response: type[M], *, short: bool) -> M:
-        """One attempt at a step. ``short``: it takes about as long as a release, if the committee is small."""
-        return await self._answer(link, step, request, response, self._send(link, step, request) if short else None)
-
-    def _send(self, link: Link, step: Step, request: Any) -> Awaitable[bytes | None] | None:
-        # Canaries use calls: a drill can stop their steps, and a message on a stream cannot be cancelled.
-        if self.plan.quorum.seed_count > _FEW_SEEDS or self.plan.policy.canary:
-            return None
-        return over_stream(link, pb.CeremonyStep(**{str(step): request}))
-
-    async def _answer(
-        self, link: Link, step: Step, request: Message, response: type[M], sent: Awaitable[bytes | None] | None
-    ) -> M:
-        """The answer to what was ``sent`` over the stream, or else to an ordinary call."""
-        if sent is not None and (data := await sent) is not None:
-            with contextlib.suppress(DecodeError):
-                return response.FromString(data)
-        answer: M = await getattr(link.ceremonies, step.title())(request, timeout=phase(self.plan.kind, step).attempt)
-        return answer
+    def _timeout(self, step: Step) -> float:
+        """Seconds for one attempt at a step."""
+        return phase(self.plan.kind, step).attempt
 
     def _late(self, asked: StepAnswers) -> dict[str, str]:
         """The custodians that have not activated the epoch, each with its cause. The others must be a quorum,
@@ -219,51 +175,35 @@ class Making(Driver):
     async def _agree(self) -> tuple[bytes, EpochCertificate]:
         """Take the steps up to the complete certificate. Returns its envelope, signed by all participants, and
         content."""
-        first = _Pass(unsigned=True)
-        if self.plan.kind is Kind.ROTATE and self.roster.cluster_id:
-            try:
-                return await self._steps(first)
-            except KeyquorumError as error:
-                if not first.carried or isinstance(error, OvertakenError):
-                    raise
-                # With a wrong key, a liar could make other custodians look unavailable, in this pass or the next.
-                await self._compute(self._checked_keys, first.carried)
-                if isinstance(error, UnavailableError):
-                    raise
-                _log.warning("ceremony.needs_signatures", ceremony=self.plan.ceremony_id, message=error.message)
-                self.forget_answers()
-        signed = _Pass(unsigned=False, earlier=first.carried)
+        carried: list[_Carried] = []
         try:
-            return await self._steps(signed)
+            shared, keys = await self._propose_and_share(carried)
+            deliveries = await self._compute(self._deliveries, shared, keys, carried)
+            expected, confirmed = await self._deliver_and_confirm(deliveries, carried)
+            return await self._compute(self._whole_certificate, expected, confirmed)
         except KeyquorumError:
-            await asyncio.to_thread(self._blame_signer, signed.carried)
+            await asyncio.to_thread(self._blame_signer, carried)
             raise
-
-    async def _steps(self, way: _Pass) -> tuple[bytes, EpochCertificate]:
-        shared, keys = await self._propose_and_share(way)
-        deliveries = await self._compute(self._deliveries, shared, keys, way)
-        expected, confirmed = await self._deliver_and_confirm(deliveries, way)
-        return await self._compute(self._whole_certificate, expected, confirmed)
 
     def _distant(self, names: Collection[str]) -> Link | None:
         """Custodians of releases 0.1 and 0.2 take no calls ahead."""
         return distant(self.links, names) if self.roster.cluster_id else None
 
-    async def _propose_and_share(self, way: _Pass) -> tuple[dict[str, pb.ShareResponse], dict[str, str]]:
+    async def _propose_and_share(self, carried: list[_Carried]) -> tuple[dict[str, pb.ShareResponse], dict[str, str]]:
         """The answers to *share*, and the digests of the ceremony keys."""
         plan = self.plan
 
         async def share(link: Link, keys: list[bytes], *, ahead: bool = False) -> pb.ShareResponse:
-            request = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=keys, ahead=ahead, unsigned=way.unsigned)
-            return await self._call(link, Step.SHARE, request, pb.ShareResponse, short=way.unsigned)
+            request = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=keys, ahead=ahead)
+            return await link.ceremonies.Share(request, timeout=self._timeout(Step.SHARE))
 
         async def shared_by(link: Link) -> Message:
             return await early.answer(link) or await share(link, [proposed[name].statement for name in self.settled])
 
         invited = self.settled or plan.quorum.ids
         with contextlib.closing(Ahead(self._distant(invited), invited, partial(share, ahead=True))) as early:
-            proposed = await self._propose(early, way.unsigned)
-            keys = await self._compute(self._keys, proposed, way)
+            proposed = await self._propose(early)
+            keys = await self._compute(self._keys, proposed, carried)
             self.settled = tuple(sorted(proposed))
             # Otherwise a custodian that is back after a restart could be given another group than the others.
             if len(proposed) < len(plan.quorum.ids):
@@ -271,20 +211,18 @@ class Making(Driver):
             return parse(Step.SHARE, pb.ShareResponse, await self._step(Step.SHARE, shared_by)), keys
 
     async def _deliver_and_confirm(
-        self, deliveries: Mapping[str, pb.DeliverRequest], way: _Pass
-    ) -> tuple[EpochCertificate | None, dict[str, pb.ConfirmResponse]]:
+        self, deliveries: Mapping[str, pb.DeliverRequest], carried: list[_Carried]
+    ) -> tuple[EpochCertificate, dict[str, pb.ConfirmResponse]]:
         """The certificate that follows from the commitments, and the answers to *confirm*."""
 
         async def delivered_by(link: Link) -> Message:
-            answer = await self._call(link, Step.DELIVER, deliveries[link.id], pb.DeliverResponse, short=way.unsigned)
+            answer = await link.ceremonies.Deliver(deliveries[link.id], timeout=self._timeout(Step.DELIVER))
             early.heard(link.id, answer.commitments)
             return answer
 
         async def confirm(link: Link, commitments: list[bytes], *, ahead: bool = False) -> pb.ConfirmResponse:
-            request = pb.ConfirmRequest(
-                ceremony_id=self.plan.ceremony_id, commitments=commitments, ahead=ahead, unsigned=way.unsigned
-            )
-            answer = await self._call(link, Step.CONFIRM, request, pb.ConfirmResponse, short=way.unsigned)
+            request = pb.ConfirmRequest(ceremony_id=self.plan.ceremony_id, commitments=commitments, ahead=ahead)
+            answer = await link.ceremonies.Confirm(request, timeout=self._timeout(Step.CONFIRM))
             self.verify_early(answer.certificate, CERTIFICATE_TYPE, link.id)
             return answer
 
@@ -294,7 +232,7 @@ class Making(Driver):
         present = self.settled
         with contextlib.closing(Ahead(self._distant(present), present, partial(confirm, ahead=True))) as early:
             delivered = parse(Step.DELIVER, pb.DeliverResponse, await self._step(Step.DELIVER, delivered_by))
-            expected = await self._compute(self._expected_certificate, delivered, way)
+            expected = await self._compute(self._expected_certificate, delivered, carried)
             return expected, parse(Step.CONFIRM, pb.ConfirmResponse, await self._step(Step.CONFIRM, confirmed_by))
 
     async def _compute(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -315,17 +253,17 @@ class Making(Driver):
             asking.cancel()
             await asyncio.gather(asking, return_exceptions=True)
 
-    async def _propose(self, early: Ahead[pb.ShareResponse], unsigned: bool) -> dict[str, pb.ProposeResponse]:
+    async def _propose(self, early: Ahead[pb.ShareResponse]) -> dict[str, pb.ProposeResponse]:
         """The proposals of the participants.
 
         Once the participants are fixed, they stay the same. They are in this coordinator's database. If another
         coordinator drove the ceremony before, the custodians' answers name them (``went_by``).
         """
         settled = self.settled
-        propose = pb.ProposeRequest(plan=self.envelope, ceremony_keys=True, unsigned=unsigned)
+        propose = pb.ProposeRequest(plan=self.envelope, ceremony_keys=True)
 
         async def proposed_by(link: Link) -> Message:
-            answer = await self._call(link, Step.PROPOSE, propose, pb.ProposeResponse, short=unsigned)
+            answer = await link.ceremonies.Propose(propose, timeout=self._timeout(Step.PROPOSE))
             if not answer.went_by:  # otherwise the participants may be fewer than those who are asked
                 early.heard(link.id, answer.statement)
             return answer
@@ -401,18 +339,12 @@ class Making(Driver):
             with blaming(each.step, each.custodian):
                 self.signed(each.envelope, each.payload_type, each.custodian, each.what)
 
-    def _keys(self, proposed: Mapping[str, pb.ProposeResponse], way: _Pass) -> dict[str, str]:
-        """Carry each custodian's key for this ceremony. Returns their digests, unless the pass checks nothing."""
+    def _keys(self, proposed: Mapping[str, pb.ProposeResponse], carried: list[_Carried]) -> dict[str, str]:
+        """Carry each custodian's key for this ceremony. Returns their digests."""
+        keys = {}
         for name, response in sorted(proposed.items()):
             said = _Carried(Step.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key")
-            with blaming(Step.PROPOSE, name):
-                way.carry(said)
-        return {} if way.unsigned else self._checked_keys(way.carried)
-
-    def _checked_keys(self, carried: Iterable[_Carried]) -> dict[str, str]:
-        """The digests of the carried keys. Raises the error for the first wrong one."""
-        keys = {}
-        for name, said in ((each.custodian, each) for each in carried if each.step is Step.PROPOSE):
+            carried.append(said)
             with blaming(Step.PROPOSE, name):
                 keys[name] = CeremonyKey.parse(said.payload())
                 # Only an equal key is at fault together with this one.
@@ -420,18 +352,16 @@ class Making(Driver):
         return {name: key.digest for name, key in keys.items()}
 
     def _deliveries(
-        self, shared: Mapping[str, pb.ShareResponse], keys: dict[str, str], way: _Pass
+        self, shared: Mapping[str, pb.ShareResponse], keys: dict[str, str], carried: list[_Carried]
     ) -> dict[str, pb.DeliverRequest]:
         headers = [shared[name].header for name in sorted(shared)]
-        request = partial(pb.DeliverRequest, ceremony_id=self.plan.ceremony_id, headers=headers, unsigned=way.unsigned)
+        request = partial(pb.DeliverRequest, ceremony_id=self.plan.ceremony_id, headers=headers)
         out = {name: request() for name in sorted(shared)}
         for name, response in sorted(shared.items()):
-            blobs = tuple(each.SerializeToString() for each in response.parts)
-            said = _Carried(Step.SHARE, name, response.header, PARTS_TYPE, "parts header", blobs)
+            said = _Carried(Step.SHARE, name, response.header, PARTS_TYPE, "parts header")
+            carried.append(said)
             with blaming(Step.SHARE, name):
-                way.carry(said)
-                if not way.unsigned:
-                    self._check_shared(name, PartsHeader.parse(said.payload()), response, keys)
+                self._check_shared(name, PartsHeader.parse(said.payload()), response, keys)
             for parts in response.parts:
                 if parts.to in out:
                     out[parts.to].parts.append(parts)
@@ -450,34 +380,34 @@ class Making(Driver):
                 actual=", ".join(recipients)[:200],
             )
 
-    def _expected_certificate(self, delivered: Mapping[str, pb.DeliverResponse], way: _Pass) -> EpochCertificate | None:
+    def _expected_certificate(
+        self, delivered: Mapping[str, pb.DeliverResponse], carried: list[_Carried]
+    ) -> EpochCertificate:
         stated = {}
         for name, response in delivered.items():
             said = _Carried(Step.DELIVER, name, response.commitments, COMMITMENTS_TYPE, "commitments")
+            carried.append(said)
             with blaming(Step.DELIVER, name):
-                way.carry(said)
-                if not way.unsigned:
-                    stated[name] = Commitments.parse(said.payload())
+                stated[name] = Commitments.parse(said.payload())
         try:
-            return None if way.unsigned else check_commitments(self.plan, self.plan.quorum, stated)
+            return check_commitments(self.plan, self.plan.quorum, stated)
         except KeyquorumError as error:
             raise stopped(Step.DELIVER, {error.details.get("custodians", "the custodians"): error}) from None
 
     def _whole_certificate(
-        self, expected: EpochCertificate | None, confirmed: Mapping[str, pb.ConfirmResponse]
+        self, expected: EpochCertificate, confirmed: Mapping[str, pb.ConfirmResponse]
     ) -> tuple[bytes, EpochCertificate]:
         for name, response in confirmed.items():
             with blaming(Step.CONFIRM, name):
                 payload = self.signed(response.certificate, CERTIFICATE_TYPE, name, "epoch certificate")
-                if expected is not None and payload != expected.to_payload():
+                if payload != expected.to_payload():
                     raise RefusedError(
                         Reason.CEREMONY, "the custodian signed a certificate that does not match the commitments"
                     )
         certificates = [confirmed[name].certificate for name in sorted(confirmed)]
-        whole = merge(certificates, "epoch certificate", max_bytes=MAX_CERTIFICATE)  # refuses different payloads
-        found = expected or peek_certificate(whole)
-        check_signed(found, self.plan, self.plan.quorum, confirmed)  # each signature was verified above
-        return whole, found
+        whole = merge(certificates, "epoch certificate", max_bytes=MAX_CERTIFICATE)
+        check_signed(expected, self.plan, self.plan.quorum, confirmed)  # each signature was verified above
+        return whole, expected
 
     # -- the end ------------------------------------------------------------------------------------------------------
 

@@ -3,7 +3,6 @@
 - ``steps``: checks every message, and passes it to the module for its kind of ceremony
 - ``make``: *generate* and *rotate*
 - ``make_checks``: reasons to refuse a plan for a new epoch
-- ``unsigned``: statements of a rotation that travel without signatures
 - ``rebuild``: *repair* and *replace*
 - ``destroy``: *destroy*
 - ``consents``: takes back the consents to erasures that have failed

@@ -14,9 +14,9 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
-from typing import ParamSpec, TypeVar
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TypeVar
 
 from keyquorum_core.ceremony import make
 from keyquorum_core.ceremony.checks import check_commitments, check_present, check_seeds
@@ -36,7 +36,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.statements import Statement
 from keyquorum_core.ceremony.states import Kind, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import peek_payload
+from keyquorum_core.crypto.signing import peek_payload, sign_many
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, compact, loads
 from keyquorum_core.encoding.transcript import transcript
@@ -44,16 +44,6 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.canary import Falsify
 from keyquorum_custodian.ceremonies.context import CeremonySeat, check_move, check_senders, wrong_state
 from keyquorum_custodian.ceremonies.make_checks import stale
-from keyquorum_custodian.ceremonies.unsigned import (
-    bare,
-    blameless,
-    is_bare,
-    is_quick,
-    needs_signatures,
-    read_bare,
-    require_own,
-    write_bare,
-)
 from keyquorum_custodian.keys.epochs import hold
 from keyquorum_custodian.keystore.records import ACTIVE, RETIRED, CeremonyRow, EpochRow
 from keyquorum_custodian.trust.data_notices import require_no_slots
@@ -62,9 +52,7 @@ __all__ = ["Making", "Shared"]
 
 _MAX_SHARED = 64 << 20
 
-P = ParamSpec("P")
 S = TypeVar("S", bound=Statement)
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,20 +64,10 @@ class Shared:
 
 
 class Making:
-    """One custodian's steps in *generate* and *rotate* ceremonies.
+    """One custodian's steps in *generate* and *rotate* ceremonies."""
 
-    ``bound``: the new seeds depend on the headers. Only then can the coordinator ask for ``unsigned`` keys, headers and
-    commitments, in requests and answers (:mod:`unsigned`).
-    """
-
-    def __init__(self, seat: CeremonySeat, *, bound: bool = False, unsigned: bool = False) -> None:
+    def __init__(self, seat: CeremonySeat) -> None:
         self._seat = seat
-        self._bound = bound
-        # Without the bond, a coordinator could open the parts and seal them again, and nobody would notice.
-        self._unsigned = unsigned and bound
-        # An answer without a signature binds this custodian to nothing, so it may be lost in a power failure.
-        # But seeds in a token outlast that, and only the ceremony's row shows that they must be destroyed.
-        self._durable = not self._unsigned or seat.keystore.token_seeds is not None
 
     # -- propose, share --------------------------------------------------------------------------------------------
 
@@ -97,8 +75,8 @@ class Making:
         """Accept the plan: generate a key for this ceremony, and return it signed. ``fresh``: the row is not stored
         yet."""
         seat = self._seat
-        recipient, answer = await self._compute(plan, self._make_key, plan)
-        with seat.keystore.transaction(durable=self._durable):
+        recipient, answer = await seat.work(self._make_key, plan)
+        with seat.keystore.transaction():
             if fresh:
                 seat.keystore.insert_ceremony(row, seat.now())
             else:
@@ -112,9 +90,15 @@ class Making:
         key = CeremonyKey(plan.digest, self._seat.me, recipient.public)
         return recipient, self._say(CEREMONY_KEY_TYPE, key)
 
-    async def key_again(self, stored: bytes) -> bytes:
-        """The answer to a repeated *propose*."""
-        return await self._again(stored, CEREMONY_KEY_TYPE, lambda: None)
+    def key_again(self, stored: bytes) -> bytes:
+        """The answer to a repeated *propose*. Raises ``STATE`` if release 0.3 has stored it without signatures."""
+        if stored == _without_signatures(stored, CEREMONY_KEY_TYPE):
+            raise StateError(
+                Reason.STATE,
+                "this rotation began before the custodian was upgraded, and cannot continue",
+                next_step="Rotate the key again.",
+            )
+        return stored
 
     def went_by(self, row: CeremonyRow) -> tuple[str, ...]:
         """The custodians that take part, as this one recorded them in *share*; empty before that. A coordinator that
@@ -131,19 +115,16 @@ class Making:
         """
         seat = self._seat
         row = seat.row(ceremony_id)
-        request = seat.digest(Step.SHARE, await self._named(keys, CEREMONY_KEY_TYPE))
+        request = seat.digest(Step.SHARE, await self._named(row, keys, CEREMONY_KEY_TYPE))
         stored = seat.stored(row, Step.SHARE, request, State.SHARED)
         if stored is not None:
-            answer = _decode_shared(stored)
-            header = await self._again(answer.header, make.PARTS_TYPE, lambda: self._open_keys(keys))
-            return replace(answer, header=header)
+            return _decode_shared(stored)
         plan = seat.plan(row, State.SHARED)
-        self._require_own(row, Step.PROPOSE, CEREMONY_KEY_TYPE, keys)
-        parts, answer, absent = await self._compute(plan, self._draw, plan, keys)
+        parts, answer, absent = await seat.work(self._draw, plan, keys)
         if absent and plan.ordered_by is OrderedBy.POLICY:
             # A rotation retires the stock of confirmed slots. Without these custodians, there would be no new one.
             require_no_slots(seat.keystore, plan, absent)
-        with seat.keystore.transaction(durable=self._durable):
+        with seat.keystore.transaction():
             seat.keystore.insert_parts(row, parts)
             seat.keystore.move_ceremony(row.ceremony_id, State.SHARED, seat.now())
             seat.keystore.save_answer(row.ceremony_id, Step.SHARE, request, _encode_shared(answer))
@@ -183,31 +164,23 @@ class Making:
         """
         seat = self._seat
         row = seat.row(ceremony_id)
-        named = await self._named(headers, make.PARTS_TYPE)
+        named = await self._named(row, headers, make.PARTS_TYPE)
         # A false name could be too long for a label. It is refused below.
         delivered = [transcript(each.sender[:256], each.to.encode(), each.sealed) for each in parts]
         request = seat.digest(Step.DELIVER, [*named, *delivered])
         stored = seat.stored(row, Step.DELIVER, request, State.DELIVERED)
         if stored is not None:
-            return await self._again(
-                stored,
-                make.COMMITMENTS_TYPE,
-                lambda: [self._open(each, make.PARTS_TYPE, PartsHeader) for each in headers],
-            )
+            return stored
         plan = seat.plan(row, State.DELIVERED)
         shared = seat.keystore.answer(ceremony_id, Step.SHARE)
         if shared is None:
             raise wrong_state(row, State.DELIVERED)
         said = _stored_header(shared[1])
-        if self._unsigned:
-            require_own(said, make.PARTS_TYPE, headers)
         before = await self._before(plan)
         falsify = seat.canary.in_ceremony(plan.key_id, plan.policy)
         own, recipient = seat.keystore.parts(row), seat.keystore.ceremony_key(ceremony_id)
-        seeds, answer = await self._compute(
-            plan, self._derive, plan, said, headers, parts, own, recipient, before, falsify
-        )
-        with seat.keystore.transaction(durable=self._durable):
+        seeds, answer = await seat.work(self._derive, plan, said, headers, parts, own, recipient, before, falsify)
+        with seat.keystore.transaction():
             seat.keystore.replace_parts_by_seeds(row, seeds)
             seat.keystore.move_ceremony(ceremony_id, State.DELIVERED, seat.now())
             seat.keystore.save_answer(ceremony_id, Step.DELIVER, request, answer)
@@ -232,7 +205,7 @@ class Making:
             given[sender] = open_parts(plan, opened[sender], sender, seat.me, part, recipient)
         digests = {name: header.digest for name, header in opened.items()}
         # Custodians that have seen other keys or blobs get other seeds, and so never sign the same certificate.
-        bound = make.headers_digest(digests) if self._bound else b""
+        bound = make.headers_digest(digests) if self._is_bound(plan.kind) else b""
         seeds = make.derive_seeds(plan.quorum, plan.ceremony_id, seat.me, given, opened.keys(), before, bound)
         commitments = Commitments.to_seeds(plan, seat.me, falsify(seeds) if falsify else seeds, digests)
         return seeds, self._say(make.COMMITMENTS_TYPE, commitments)
@@ -255,16 +228,12 @@ class Making:
         """
         seat = self._seat
         row = seat.row(ceremony_id)
-        request = seat.digest(Step.CONFIRM, await self._named(commitments, make.COMMITMENTS_TYPE))
+        request = seat.digest(Step.CONFIRM, await self._named(row, commitments, make.COMMITMENTS_TYPE))
         stored = seat.stored(row, Step.CONFIRM, request, State.CONFIRMED)
         if stored is not None:
             return stored
         plan = seat.plan(row, State.CONFIRMED)
-        self._require_own(row, Step.DELIVER, make.COMMITMENTS_TYPE, commitments)
-        # With invented participants, a coordinator could use up any number of epochs at this custodian alone.
-        if self._unsigned and seat.keystore.epoch(plan.key_id, plan.epoch - 1) is None:
-            raise needs_signatures("the plan skips an epoch number")
-        answer = await self._compute(plan, self._agree, plan, commitments, await seat.seeds(row))
+        answer = await seat.work(self._agree, plan, commitments, await seat.seeds(row))
         with seat.keystore.transaction():
             seat.keystore.sign_epoch(row.key_id, row.epoch, ceremony_id)
             seat.keystore.move_ceremony(ceremony_id, State.CONFIRMED, seat.now())
@@ -369,50 +338,26 @@ class Making:
         seat.epochs.add(held, now)
         seat.epochs.retire_before(row.key_id, newest, now)
 
-    # -- with or without signatures --------------------------------------------------------------------------------
+    # -- helpers of the steps --------------------------------------------------------------------------------------
 
-    async def _compute(self, plan: CeremonyPlan, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """The computation of a step."""
-        if not self._unsigned:
-            return await self._seat.work(function, *args, **kwargs)
-        quick = is_quick(plan) and self._seat.keystore.token_seeds is None  # a hardware module can take long
-        with blameless():
-            return function(*args, **kwargs) if quick else await self._seat.work(function, *args, **kwargs)
+    def _is_bound(self, kind: Kind) -> bool:
+        """Whether the new seeds depend on the headers. The plan names the roster, so all participants agree on this."""
+        return kind is Kind.ROTATE and bool(self._seat.roster.cluster_id)
 
     def _open(self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
-        if self._unsigned:
-            return kind.parse(read_bare(envelope, payload_type))
         return self._seat.open_said(envelope, payload_type, kind.parse, kind.NAME)
 
     def _say(self, payload_type: str, statement: Statement) -> bytes:
-        payload = statement.to_payload()
-        return write_bare(payload, payload_type) if self._unsigned else self._seat.sign(payload_type, payload)
+        return self._seat.sign(payload_type, statement.to_payload())
 
-    def _require_own(self, row: CeremonyRow, step: Step, payload_type: str, envelopes: list[bytes]) -> None:
-        """Without signatures, only the stored answer to ``step`` shows what this custodian has said."""
-        if self._unsigned:
-            _, own = self._seat.keystore.answer(row.ceremony_id, step) or (b"", b"")
-            require_own(own, payload_type, envelopes)
+    async def _named(self, row: CeremonyRow, envelopes: list[bytes], payload_type: str) -> list[bytes]:
+        """The envelopes as they count for a request's digest.
 
-    async def _named(self, envelopes: list[bytes], payload_type: str) -> list[bytes]:
-        """The envelopes as they count for a request's digest. Signatures do not make it another request."""
-        if self._unsigned or not self._bound:
+        For bound seeds, a custodian of release 0.3 can repeat a statement with new signatures.
+        """
+        if not self._is_bound(row.kind):
             return envelopes
-        return await self._seat.work(lambda: [bare(each, payload_type) for each in envelopes])
-
-    async def _again(self, stored: bytes, payload_type: str, verify_request: Callable[[], object]) -> bytes:
-        """A stored statement, with or without signatures as the request asks."""
-        if is_bare(stored) == self._unsigned:
-            return stored
-        if self._unsigned:
-            return bare(stored, payload_type)
-        # A coordinator could have an answer to its own inventions signed, and show it as this custodian's lie.
-        await self._seat.work(verify_request)
-        # After a power failure, this custodian could sign a second statement, which is evidence against it.
-        self._seat.keystore.make_durable()
-        return await self._seat.work(self._seat.sign, payload_type, peek_payload(stored, payload_type, "an answer"))
-
-    # -- helpers of the steps --------------------------------------------------------------------------------------
+        return await self._seat.work(lambda: [_without_signatures(each, payload_type) for each in envelopes])
 
     def _open_headers(self, plan: CeremonyPlan, said: bytes, envelopes: list[bytes]) -> dict[str, PartsHeader]:
         """The headers of all custodians that take part, by name. Checks that all sealed to the same keys as this
@@ -420,7 +365,7 @@ class Making:
         mine = _header(said)
         opened: dict[str, PartsHeader] = {}
         for envelope in envelopes:
-            header = mine if self._unsigned and envelope == said else self._open(envelope, make.PARTS_TYPE, PartsHeader)
+            header = self._open(envelope, make.PARTS_TYPE, PartsHeader)
             name = header.custodian
             # A custodian could sign two headers, and let the order decide.
             if name in opened:
@@ -454,10 +399,12 @@ class Making:
         return by_sender
 
 
+def _without_signatures(envelope: bytes, payload_type: str) -> bytes:
+    return sign_many((), payload_type, peek_payload(envelope, payload_type, "a ceremony's statement"))
+
+
 def _header(envelope: bytes) -> PartsHeader:
     """This custodian's own parts header, from its stored answer."""
-    if is_bare(envelope):
-        return PartsHeader.parse(read_bare(envelope, make.PARTS_TYPE))
     return PartsHeader.parse(peek_payload(envelope, make.PARTS_TYPE, "this custodian's parts header"))
 
 

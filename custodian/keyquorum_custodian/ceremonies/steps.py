@@ -30,7 +30,6 @@ from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.ceremonies.policy import CeremonyPolicy, OwnPolicy
 from keyquorum_custodian.ceremonies.preview import as_of_now, asked_by, difference
 from keyquorum_custodian.ceremonies.rebuild import Rebuilding
-from keyquorum_custodian.ceremonies.unsigned import is_bound
 from keyquorum_custodian.config import AUTOMATIC
 from keyquorum_custodian.keystore.records import CeremonyRow
 from keyquorum_custodian.offload import Work, at_once, on_the_spot
@@ -105,14 +104,12 @@ class Steps:
 
     # -- propose ---------------------------------------------------------------------------------------------------
 
-    async def propose(
-        self, envelope: bytes, certificate: bytes = b"", rosters: Sequence[bytes] = (), unsigned: bool = False
-    ) -> Proposed:
+    async def propose(self, envelope: bytes, certificate: bytes = b"", rosters: Sequence[bytes] = ()) -> Proposed:
         """Take part in the ceremony of a signed plan, or raise the reason against it.
 
         *repair* and *replace* need two more arguments. ``certificate`` is the envelope of the epoch certificate that
         the plan names. ``rosters`` are envelopes of earlier rosters, back to the one that the epoch was certified
-        under. ``unsigned`` is as for :class:`Making`, here and in the next three steps.
+        under.
 
         Raises:
 
@@ -137,11 +134,9 @@ class Steps:
         work = on_the_spot if len(envelope) <= SHORT_PLAN else self._seat.work
         ordered = await work(open_plan, envelope, roster.operator_identities(), roster.operator_threshold)
         async with self._turn(ordered.plan.key_id):
-            return await self._propose(ordered, certificate, rosters, unsigned)
+            return await self._propose(ordered, certificate, rosters)
 
-    async def _propose(
-        self, ordered: OrderedPlan, certificate: bytes, rosters: Sequence[bytes], unsigned: bool
-    ) -> Proposed:
+    async def _propose(self, ordered: OrderedPlan, certificate: bytes, rosters: Sequence[bytes]) -> Proposed:
         plan = ordered.plan
         row = self._keystore.ceremony(plan.ceremony_id)
         if row is not None:
@@ -154,7 +149,7 @@ class Steps:
                 raise wrong_state(row, State.PROPOSED)
             stored = self._keystore.answer(plan.ceremony_id, Step.PROPOSE)
             if stored is not None:
-                return await self._proposed_before(row, stored[1], unsigned)
+                return await self._proposed_before(row, stored[1])
         if rosters:
             self._learn_rosters(rosters)
         if plan.kind in MAKING and row is None:
@@ -168,7 +163,7 @@ class Steps:
         self._require_current(plan)
         row, seat = _row(ordered, State.PROPOSED), self._rechecking(plan, ordered.signers)
         if plan.kind in MAKING:
-            answer = await _making(seat, plan.kind, unsigned).propose(row, plan, fresh=fresh)
+            answer = await Making(seat).propose(row, plan, fresh=fresh)
         elif plan.kind in REBUILDING:
             answer = await Rebuilding(seat).propose(row, plan, fresh=fresh)
         else:
@@ -190,11 +185,11 @@ class Steps:
         is_completed = plan.kind is not Kind.DESTROY and self._seat.is_completed(plan.ceremony_id)
         return is_completed or self._keystore.has_made_epoch(plan.ceremony_id)
 
-    async def _proposed_before(self, row: CeremonyRow, stored: bytes, unsigned: bool) -> Proposed:
+    async def _proposed_before(self, row: CeremonyRow, stored: bytes) -> Proposed:
         plan = self._seat.in_force(row)
         if plan.kind in MAKING:
-            making = _making(self._seat, plan.kind, unsigned)
-            return Proposed(row.ceremony_id, await making.key_again(stored), making.went_by(row))
+            making = Making(self._seat)
+            return Proposed(row.ceremony_id, making.key_again(stored), making.went_by(row))
         if plan.kind in REBUILDING and row.state is State.PROPOSED:
             return Proposed(row.ceremony_id, await self._rebuilding.repeat(row, plan))
         return Proposed(row.ceremony_id, stored)
@@ -292,22 +287,20 @@ class Steps:
 
     # -- the other steps -------------------------------------------------------------------------------------------
 
-    async def share(self, ceremony_id: str, keys: list[bytes], unsigned: bool = False) -> Shared:
+    async def share(self, ceremony_id: str, keys: list[bytes]) -> Shared:
         """See :meth:`Making.share`."""
-        async with self._step(ceremony_id, MAKING, Step.SHARE) as (seat, kind):
-            return await _making(seat, kind, unsigned).share(ceremony_id, keys)
+        async with self._step(ceremony_id, MAKING, Step.SHARE) as seat:
+            return await Making(seat).share(ceremony_id, keys)
 
-    async def deliver(
-        self, ceremony_id: str, headers: list[bytes], parts: list[SealedPart], unsigned: bool = False
-    ) -> bytes:
+    async def deliver(self, ceremony_id: str, headers: list[bytes], parts: list[SealedPart]) -> bytes:
         """See :meth:`Making.deliver`."""
-        async with self._step(ceremony_id, MAKING, Step.DELIVER) as (seat, kind):
-            return await _making(seat, kind, unsigned).deliver(ceremony_id, headers, parts)
+        async with self._step(ceremony_id, MAKING, Step.DELIVER) as seat:
+            return await Making(seat).deliver(ceremony_id, headers, parts)
 
-    async def confirm(self, ceremony_id: str, commitments: list[bytes], unsigned: bool = False) -> bytes:
+    async def confirm(self, ceremony_id: str, commitments: list[bytes]) -> bytes:
         """See :meth:`Making.confirm`."""
-        async with self._step(ceremony_id, MAKING, Step.CONFIRM) as (seat, kind):
-            return await _making(seat, kind, unsigned).confirm(ceremony_id, commitments)
+        async with self._step(ceremony_id, MAKING, Step.CONFIRM) as seat:
+            return await Making(seat).confirm(ceremony_id, commitments)
 
     async def activate(self, ceremony_id: str, certificate: bytes) -> None:
         """See :meth:`Making.activate`. There are no other checks: a complete certificate is final."""
@@ -317,12 +310,12 @@ class Steps:
 
     async def give(self, ceremony_id: str, request: bytes) -> tuple[bytes, bytes]:
         """See :meth:`Rebuilding.give`."""
-        async with self._step(ceremony_id, REBUILDING, Step.GIVE) as (seat, _):
+        async with self._step(ceremony_id, REBUILDING, Step.GIVE) as seat:
             return await Rebuilding(seat).give(ceremony_id, request)
 
     async def restore(self, ceremony_id: str, certificate: bytes, gifts: Sequence[tuple[bytes, SealedPart]]) -> bytes:
         """See :meth:`Rebuilding.restore`."""
-        async with self._step(ceremony_id, REBUILDING, Step.RESTORE, certificate) as (seat, _):
+        async with self._step(ceremony_id, REBUILDING, Step.RESTORE, certificate) as seat:
             receipt = await Rebuilding(seat).restore(ceremony_id, certificate, gifts)
             self.scrub()
             return receipt
@@ -342,9 +335,9 @@ class Steps:
     @contextlib.asynccontextmanager
     async def _step(
         self, ceremony_id: str, kinds: Collection[Kind], step: Step | None = None, certificate: bytes = b""
-    ) -> AsyncIterator[tuple[CeremonySeat, Kind]]:
+    ) -> AsyncIterator[CeremonySeat]:
         """Wait for the key's turn, and check that the ceremony may do this step now. A step with a stored answer is not
-        checked again. Yields the step's seat and the ceremony's kind.
+        checked again. Yields the step's seat.
 
         Raises ``NOT_FOUND``, ``STATE``, and the errors of :meth:`propose`.
         """
@@ -361,7 +354,7 @@ class Steps:
             seat = self._seat
             if step is not None:
                 seat = await self._check_step(seat.row(ceremony_id), step, certificate)
-            yield seat, row.kind
+            yield seat
 
     async def _check_step(self, row: CeremonyRow, step: Step, certificate: bytes) -> CeremonySeat:
         # The step itself refuses cancelled and pending ceremonies, and finishes an erased one.
@@ -465,10 +458,6 @@ class Ceremonies:
                 actual=f"{key_id[:64]} epoch {epoch}",
             )
         return row.certificate
-
-
-def _making(seat: CeremonySeat, kind: Kind, unsigned: bool) -> Making:
-    return Making(seat, bound=is_bound(kind, seat.roster), unsigned=unsigned)
 
 
 def _row(ordered: OrderedPlan, state: State) -> CeremonyRow:

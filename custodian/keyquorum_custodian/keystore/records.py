@@ -37,7 +37,6 @@ RETIRED: Final = "retired"
 """A newer epoch of the key is active. Jobs that began with this one can still use it."""
 DESTROYED: Final = "destroyed"
 _PIECE: Final = 512  # seeds to read at a time, in about 2 ms
-_ANY_WRITE: Final = "INSERT OR REPLACE INTO meta VALUES ('write-test', randomblob(8))"
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,15 +137,10 @@ class SeedRecords(Vault):
     async def test(self) -> None:
         """Test the disk and the token, and update :attr:`problem`. The event loop does not wait for the token."""
         with contextlib.suppress(KeyquorumError), self.transaction(durable=False):
-            self._db.execute(_ANY_WRITE)
+            self._db.execute("INSERT OR REPLACE INTO meta VALUES ('write-test', randomblob(8))")
         if self.token_seeds is not None:
             with contextlib.suppress(KeyquorumError):
                 await self.token_seeds.test()
-
-    def make_durable(self) -> None:
-        """Wait until all earlier transactions are on the disk. Raises ``STORAGE``."""
-        with self.transaction():
-            self._db.execute(_ANY_WRITE)  # SQLite does not wait for an empty transaction
 
     @contextlib.contextmanager
     def transaction(self, *, durable: bool = True) -> Iterator[None]:

@@ -30,7 +30,6 @@ __all__ = [
     "DATA_NOTICES",
     "FIRMWARE_DRILL",
     "LEDGER_COPIES",
-    "MAX_CALLS",
     "OPERATOR_RECOVERY",
     "RENEWALS",
     "RESTORATION",
@@ -52,7 +51,7 @@ BACKUPS: Final = "keyquorum.v1.Backups"
 RENEWALS: Final = "keyquorum.v1.Renewals"
 OPERATOR_RECOVERY: Final = "keyquorum.v1.OperatorRecovery"
 _OPEN_ROLES = {"/grpc.health.v1.Health/": ANY_ROLE, "/grpc.reflection.v1alpha.ServerReflection/": ANY_ROLE}
-MAX_CALLS: Final = 64  # at once, on each listener: a coordinator has two streams and a few single calls
+_MAX_CALLS: Final = 64  # at once, on each listener: a coordinator has two streams and a few single calls
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +92,7 @@ async def listen(
     """
     roles = {f"/{name}/": frozenset({role}) for name, role in services.items()}
     guard = Guard(cluster, {**roles, **_OPEN_ROLES}, observe=observe, report=report)
-    server = grpc.aio.server(interceptors=[guard], options=tls.server_options(), maximum_concurrent_rpcs=MAX_CALLS)
+    server = grpc.aio.server(interceptors=[guard], options=tls.server_options(), maximum_concurrent_rpcs=_MAX_CALLS)
     add(one_queue(server))
     state = health.aio.HealthServicer()
     status = health_pb2.HealthCheckResponse.SERVING if serving else health_pb2.HealthCheckResponse.NOT_SERVING

@@ -127,11 +127,10 @@ class CustodianServer:
         node = self._node
         self._prepare_metrics()
         drills = DrillService(node)
-        ceremonies = self._custodian.ceremonies = CeremoniesService(node, self._beside)
 
         def add_services(server: grpc.aio.Server) -> None:
             custodian_pb2_grpc.add_CustodianServicer_to_server(self._custodian, server)
-            custodian_pb2_grpc.add_CeremoniesServicer_to_server(ceremonies, server)
+            custodian_pb2_grpc.add_CeremoniesServicer_to_server(CeremoniesService(node, self._beside), server)
             drills_pb2_grpc.add_CanaryFaultsServicer_to_server(drills, server)
             add_PolicyAdviceServicer_to_server(AdviceService(node, self._beside, self._verdicts), server)
             add_CollateralKeeperServicer_to_server(self._collateral, server)

@@ -1,20 +1,17 @@
 """The coordinator and one operator leave nothing behind that stops rotations, repairs or backups (G5, G7)."""
 
+import shutil
+
 import pytest
 
-from keyquorum_core.ceremony import make as m
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, parts_header, seal_parts
 from keyquorum_core.ceremony.plan import PLAN_TYPE, OrderedBy
 from keyquorum_core.changes.cancellations import Cancellation
-from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.ceremonies import make_checks
-from keyquorum_custodian.ceremonies.make import Shared
 from keyquorum_custodian.drills.faults import faults_of
-from tests.adversarial.ceremonies.test_unsigned_rotations import Unsigned, bare, commitments_in, key_in
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.custodian import save_keys
 from tests.support.scenes import restoring
@@ -82,26 +79,21 @@ def test_the_last_room_in_backups_is_for_the_operators_threshold(c, monkeypatch)
     assert c.nodes["ch-1"].keystore.epoch_count() == 8
 
 
-def test_seeds_under_a_taken_id_block_no_repair(five):
-    """is-1 is left out of a real rotation. The coordinator invents the others in a canary rotation with that id."""
+def test_seeds_under_a_taken_id_block_no_repair(five, tmp_path):
+    """is-1 is left out of a real rotation. It has confirmed a canary rotation with that id."""
 
     c, others = five, [name for name in five.ids if name != "is-1"]
     real = Make.rotate(c, "real", present=others)
-    decoy = Unsigned.rotate(c, "canary", ceremony_id=real.id, **POLICY)
-    decoy.propose_one("is-1")
+    c.close()
     for name in others:
-        decoy.keys[name] = bare(CEREMONY_KEY_TYPE, CeremonyKey(decoy.plan.digest, name, RecipientKey.generate().public))
-    decoy.share_one("is-1")
-    keys = {name: key_in(each) for name, each in decoy.keys.items()}
-    for name in others:
-        sealed = seal_parts(decoy.plan, name, m.new_parts(c.quorum, name, bytes), keys)
-        decoy.shared[name] = Shared(bare(m.PARTS_TYPE, parts_header(decoy.plan, name, keys, sealed)), sealed)
-    decoy.deliver_one("is-1")
-    own = commitments_in(decoy.commitments["is-1"])
-    for name in others:
-        said = {i: own.commitments.get(i, bytes([i]) * 32) for i in c.quorum.indices_of(name)}
-        decoy.commitments[name] = bare(m.COMMITMENTS_TYPE, m.Commitments(decoy.plan.digest, name, said, own.headers))
-    decoy.confirm_one("is-1")
+        shutil.copytree(c.directory(name), tmp_path / "before" / name)
+    c.open_all()
+    Make.rotate(c, "canary", ceremony_id=real.id, **POLICY).deliver().confirm_one("is-1")
+    c.close()
+    for name in others:  # they forget the id
+        shutil.rmtree(c.directory(name))
+        shutil.copytree(tmp_path / "before" / name, c.directory(name))
+    c.open_all()
     finish(real)
     Rebuild(c, "real", 2, "is-1").restore()
     c.close()

@@ -1,4 +1,4 @@
-"""A rotation waits for the disk only before a signature. A power failure then loses nothing that anyone relies on."""
+"""A rotation waits for the disk before each signature. A power failure then loses nothing that anyone relies on."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from keyquorum_custodian.keystore.rekey import reseal
 from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
-from tests.adversarial.ceremonies.test_unsigned_rotations import ME, Unsigned
 from tests.adversarial.ledger.test_continuations import GRANT, withdrawal
 from tests.support.ceremonies import Make, derived, refused
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.scenes.changes import enter, let_ledger_decide, show
 from tests.support.scenes.promises import open_committee
+
+ME = "ch-1"
 
 
 @pytest.fixture
@@ -46,29 +47,21 @@ def cut_power(committee, monkeypatch):
         committee.open(ME, shown=False)
 
     monkeypatch.setattr(Vault, "_commit", committed)
-    committee.open(ME).keystore.make_durable()
+    with committee.open(ME).keystore.transaction():
+        pass  # the first state on the disk
     return cut
 
 
-def test_answers_without_signatures_can_be_lost_and_use_up_no_number(committee, cut_power):
-    make = Unsigned.rotate(committee, "key-1").deliver()
-    cut_power()
-    refused(Reason.NOT_FOUND, make.confirm_one, ME)
-    make.cancel()
-    assert Unsigned.rotate(committee, "key-1").confirm().plan.epoch == make.plan.epoch
-
-
 @pytest.mark.parametrize("step", ["propose", "share", "deliver"])
-def test_an_answer_that_was_signed_on_request_is_never_lost(committee, cut_power, step):
-    make = getattr(Unsigned.rotate(committee, "key-1"), step)()
-    getattr(Make(committee, make.plan), step)()
+def test_a_signed_answer_is_never_lost(committee, cut_power, step):
+    make = getattr(Make.rotate(committee, "key-1"), step)()
     stored = committee.open(ME).keystore.answer(make.id, step)
     cut_power()
     assert committee.open(ME).keystore.answer(make.id, step) == stored is not None
 
 
 def test_the_seeds_of_a_signed_certificate_are_never_lost(committee, cut_power):
-    make = Unsigned.rotate(committee, "key-1").confirm()
+    make = Make.rotate(committee, "key-1").confirm()
     cut_power()
     assert committee.open(ME).keystore.signed_epoch("key-1") == 2
     enter(committee, make.certificate)
@@ -77,7 +70,7 @@ def test_the_seeds_of_a_signed_certificate_are_never_lost(committee, cut_power):
 
 @pytest.mark.parametrize("cancelled", [False, True])
 def test_a_lost_activation_is_repeated(committee, cut_power, cancelled):
-    make = Unsigned.rotate(committee, "key-1").confirm()
+    make = Make.rotate(committee, "key-1").confirm()
     enter(committee, make.certificate)
     before = derived(committee, 2)
     cut_power()
@@ -90,7 +83,7 @@ def test_a_lost_activation_is_repeated(committee, cut_power, cancelled):
 
 
 def test_a_lost_certificate_does_not_bring_the_earlier_epoch_back(committee, cut_power):
-    make = Unsigned.rotate(committee, "key-1").confirm()
+    make = Make.rotate(committee, "key-1").confirm()
     committee.ledger.enter(make.certificate)
     witness = committee.open(ME).witness
     witness.update(committee.ledger.update(witness.size))
@@ -113,17 +106,6 @@ def test_a_revocation_that_was_read_survives_without_its_decision(committee, cut
     assert committee.open(ME).changes.index_of(name_of(change).digest) is not None
 
 
-def test_parts_that_were_dealt_twice_never_meet_in_a_certificate(committee, cut_power):
-    make = Unsigned.rotate(committee, "key-1").propose()
-    committee.open(ME).keystore.make_durable()
-    make.share().deliver()
-    cut_power()
-    make.share_one(ME)
-    make.deliver_one(ME)
-    for name in committee.ids:
-        refused(Reason.SIGNATURE_MISSING, make.confirm_one, name)
-
-
 @needs_softhsm
 def test_a_token_keeps_no_seeds_of_a_lost_ceremony(committee, cut_power):
     def in_token():
@@ -133,9 +115,8 @@ def test_a_token_keeps_no_seeds_of_a_lost_ceremony(committee, cut_power):
     config.write_text(config.read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{MODULE}"'))
     reseal(committee.open(ME).keystore, TokenWrapping(Token.open(MODULE, PIN, a_token().label), Scheme.PKCS11_SEEDS))
     committee.secrets[ME] = PIN
-    committee.open(ME).keystore.make_durable()
     before = in_token()
-    make = Unsigned.rotate(committee, "key-1").deliver()
+    make = Make.rotate(committee, "key-1").deliver()
     assert in_token() > before
     cut_power()
     make.cancel()

@@ -1,4 +1,4 @@
-"""Processes of the first release work together with today's, and a cluster is upgraded in any order while jobs run.
+"""Processes of earlier releases work together with today's, and a cluster is upgraded in any order while jobs run.
 
 The suite goes through one order; ``make soak`` through others, with every mixture on the way.
 """
@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.datasets.body import MAGIC
+from tests.support import releases
 from tests.support.cluster import eventually
 from tests.support.processes.mixed import KEY, MixedCluster, mixed_cluster
 
@@ -39,6 +40,24 @@ def test_a_cluster_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
             assert client.key_rotate(KEY).absent == ()
         mixed.decrypt(file)
         mixed.decrypt(sealed)
+
+
+@pytest.mark.parametrize(
+    "order",
+    [(("ch-1",), ("de-1", "is-1")), (("coordinator",), ("is-1",))],
+    ids=["under its coordinator", "with its custodians"],
+)
+def test_keys_rotate_beside_release_3(tmp_path: Path, order: tuple[tuple[str, ...], ...]) -> None:
+    """That release first tries a rotation without signatures."""
+    with mixed_cluster(tmp_path, releases.THIRD) as mixed:
+        for epoch, names in enumerate(order, start=2):
+            mixed.upgrade(*names)
+            with mixed.connect() as client:
+                rotated = client.key_rotate(KEY)
+            assert (rotated.epoch, rotated.absent, rotated.stale) == (epoch, (), ())
+            mixed.run_job()
+        assert mixed.ask_old("key", "rotate", KEY)["epoch"] == 4
+        mixed.run_job(old=True)
 
 
 def _is_sealed(file: Path) -> bool:

@@ -84,6 +84,12 @@ async def test_a_key_is_made_certified_and_listed(
     assert error.reason is Reason.EXISTS
 
 
+async def test_a_caller_that_shows_no_progress_gets_only_the_outcome(running, committee):
+    request = pb.RunCeremonyRequest(plan=plan_envelope(committee), silent=True)
+    call = running.caller("operator", "root").keys.RunCeremony(request)
+    assert [(event.step, bool(event.certificate)) async for event in call] == [("done", True)]
+
+
 async def test_a_ceremony_that_ends_while_it_is_resumed_is_not_driven_again(running, committee, ceremonies):
     manager, plan = running.server.ceremonies, plan_envelope(committee)
     *_, done = [each async for each in manager.run(plan)]

@@ -37,7 +37,7 @@ from keyquorum_core.ceremony.rebuild import (
 )
 from keyquorum_core.ceremony.states import REBUILDING, Kind, Step
 from keyquorum_core.crypto.hpke import seal
-from keyquorum_core.crypto.signing import Identity, peek_payload, sign, sign_many
+from keyquorum_core.crypto.signing import Identity, peek_payload, sign
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.custodian import Committee
@@ -114,8 +114,6 @@ class Twin:
         return self.lie(self, None if self.lie in UNHEARING else await honest())
 
     def signed(self, payload_type: str, payload: bytes, by: Identity | None = None) -> bytes:
-        if by is None and payload_type != CERTIFICATE_TYPE and getattr(self.request, "unsigned", False):
-            return sign_many((), payload_type, payload)
         return sign(by or self.identity, payload_type, payload)
 
     # -- making --------------------------------------------------------------------------------------------------------

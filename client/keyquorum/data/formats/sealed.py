@@ -61,24 +61,17 @@ async def decrypt(
 ) -> DataFile:
     """Ask the custodians to open the header, then decrypt the file."""
     header = _header_of(found)
-    session.connection().begin()
     # Nothing is signed before a quorum has confirmed the epoch.
-    preparing = asyncio.create_task(_prepare(session))
+    unlocking = asyncio.create_task(session.unlocked("owner"))
     try:
         epoch = await kept_epoch(session, found.key_id, found.epoch)
-        await preparing
+        await unlocking
     finally:
-        preparing.cancel()
-        await asyncio.gather(preparing, return_exceptions=True)
+        unlocking.cancel()
+        await asyncio.gather(unlocking, return_exceptions=True)
     body_key = await opening.open_header(session, header, progress, granted=True)
     await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report, digest=header.digest), progress)
     return DataFile.of(header, rewrap_before(epoch))
-
-
-async def _prepare(session: Session) -> None:
-    """A command loads the code for releases, and reaches its keys, while it connects and asks for the epoch."""
-    await asyncio.to_thread(getattr, opening, "open_header")
-    await session.unlocked("owner")
 
 
 async def rewrap(

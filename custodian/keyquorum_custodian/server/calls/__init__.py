@@ -2,7 +2,6 @@
 
 - ``services``: releases, ceremonies and status
 - ``release_stream``: answers the messages of a release stream
-- ``stream_steps``: answers the steps of ceremonies on a release stream
 - ``late_answers``: answers that later requests have overtaken
 - ``description``: describes the custodian to coordinators and to its admin
 - ``statements``: what this custodian signs about the ledger's changes

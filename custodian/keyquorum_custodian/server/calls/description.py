@@ -119,7 +119,6 @@ def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str) -> pb.Descri
     return pb.DescribeResponse(
         regions=sorted({each.region for each in inventory.machines.values()})[:1024] if inventory else (),
         release_group=MAX_GROUP,
-        takes_steps=True,
         custodian=node.config.id,
         jurisdiction=node.config.jurisdiction,
         cluster=node.config.cluster,

@@ -29,8 +29,6 @@ from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.server.calls.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_custodian.server.calls.statements import state
-from keyquorum_custodian.server.calls.stream_steps import answer_step, count, take_steps, together, too_many
-from keyquorum_custodian.server.listener import MAX_CALLS
 from keyquorum_custodian.trust.bulletins import Accepted
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
@@ -51,15 +49,11 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
 
     def __init__(self, node: Node, metrics: Metrics, work: Work = on_the_spot) -> None:
         self._node = node
-        self.ceremonies: CeremoniesService | None = None
-        """Takes the steps that come over a release stream."""
         self._work = work
         self._description = Description(node)
         self._log = logger()
         self._answering = Answering(node, metrics)
         self._streams: set[ReleaseStream] = set()
-        self._metrics = metrics
-        self._steps_running = 0
 
     async def Release(
         self, request_iterator: AsyncIterable[pb.ReleaseRequest], context: _Context
@@ -74,17 +68,8 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
                     request = await stream.next()
                 except StopAsyncIteration:
                     break
-                steps: list[pb.ReleaseRequest] = []
-                if request is not None and self.ceremonies is not None:
-                    request, steps = take_steps(request)
-                answers = [] if request is None else self._at_once(request, stream)
-                if steps:
-                    for step in steps:
-                        stream.later(self._step(step))
-                    await asyncio.sleep(0)  # most steps are then due
-                    answers += stream.due()
-                if answers:
-                    yield together(answers)
+                if request is not None and (answer := self._at_once(request, stream)) is not None:
+                    yield answer
             async for late in stream.rest():
                 yield late
         except asyncio.CancelledError:
@@ -94,22 +79,7 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
             stream.close()
             self._streams.discard(stream)
 
-    async def _step(self, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
-        """Answer a step. It is limited and counted like a call."""
-        me = self._node.config.id
-        # A coordinator could fill the memory with steps that wait, on many streams.
-        if self._steps_running >= MAX_CALLS:
-            answer = too_many(me, request)
-        else:
-            self._steps_running += 1
-            try:
-                answer = await answer_step(self.ceremonies, me, request)
-            finally:
-                self._steps_running -= 1
-        count(self._metrics, request, answer)
-        return answer
-
-    def _at_once(self, message: pb.ReleaseRequest, stream: ReleaseStream) -> list[pb.ReleaseAnswer]:
+    def _at_once(self, message: pb.ReleaseRequest, stream: ReleaseStream) -> pb.ReleaseAnswer | None:
         """The answer to a message, unless all of it comes later."""
         request: pb.ReleaseRequest | None = message
         if self._node.keystore.token_seeds is not None:
@@ -117,9 +87,9 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
             if slow is not None:
                 stream.later(self._with_token(slow, stream))
         if request is None:
-            return []
+            return None
         answer = self._answering.answer(request)
-        return [answer] if not self._node.canary.any or self._leaves_something(request, answer, stream) else []
+        return answer if not self._node.canary.any or self._leaves_something(request, answer, stream) else None
 
     async def _with_token(self, request: pb.ReleaseRequest, stream: ReleaseStream) -> pb.ReleaseAnswer | None:
         answer = await self._answering.answer_with_token(request)
@@ -194,7 +164,7 @@ class CeremoniesService(rpc.CeremoniesServicer):
             await self._node.canary.hold(CeremonyPlan.parse(plan).key_id)
         if not request.ceremony_keys:
             _require_newer_coordinator(request.plan)
-        proposed = await self._steps.propose(request.plan, request.certificate, list(request.rosters), request.unsigned)
+        proposed = await self._steps.propose(request.plan, request.certificate, list(request.rosters))
         self._log.info("ceremony proposed", ceremony=proposed.ceremony_id)
         return pb.ProposeResponse(statement=proposed.statement, went_by=proposed.went_by, ceremony_keys=True)
 
@@ -209,21 +179,21 @@ class CeremoniesService(rpc.CeremoniesServicer):
     async def Share(self, request: pb.ShareRequest, context: _Context) -> pb.ShareResponse:
         await self._hold(request.ceremony_id)
         own = await self._own(request.ceremony_id, Step.PROPOSE) if request.ahead else []
-        shared = await self._steps.share(request.ceremony_id, [*request.keys, *own], request.unsigned)
+        shared = await self._steps.share(request.ceremony_id, [*request.keys, *own])
         self._log.debug("ceremony parts shared", ceremony=request.ceremony_id)
         return pb.ShareResponse(header=shared.header, parts=[_part_out(part) for part in shared.parts])
 
     async def Deliver(self, request: pb.DeliverRequest, context: _Context) -> pb.DeliverResponse:
         await self._hold(request.ceremony_id)
         parts = [SealedPart(getattr(part, "from"), part.to, part.sealed) for part in request.parts]
-        commitments = await self._steps.deliver(request.ceremony_id, list(request.headers), parts, request.unsigned)
+        commitments = await self._steps.deliver(request.ceremony_id, list(request.headers), parts)
         self._log.debug("ceremony delivered", ceremony=request.ceremony_id)
         return pb.DeliverResponse(commitments=commitments)
 
     async def Confirm(self, request: pb.ConfirmRequest, context: _Context) -> pb.ConfirmResponse:
         await self._hold(request.ceremony_id)
         own = await self._own(request.ceremony_id, Step.DELIVER) if request.ahead else []
-        certificate = await self._steps.confirm(request.ceremony_id, [*request.commitments, *own], request.unsigned)
+        certificate = await self._steps.confirm(request.ceremony_id, [*request.commitments, *own])
         self._log.info("ceremony confirmed", ceremony=request.ceremony_id)
         # The custodian now waits for the ledger. Otherwise the answer to *activate* would wait for this.
         asyncio.get_running_loop().call_later(_ANSWER_LEAVES, self._steps.scrub)
