@@ -5,6 +5,7 @@
 
     python scripts/make_release_data.py 6fa53a4 tests/data/release_1
     python scripts/make_release_data.py 9fa55e6 tests/data/release_2
+    python scripts/make_release_data.py eb8594e tests/data/release_3
 
 The script gets the release's source from git and runs itself again with it, in the current virtual environment. It
 starts a local cluster, uses it like owners and operators, and stops it with work unfinished. All files are in one
@@ -28,6 +29,7 @@ import sys
 import tarfile
 import tempfile
 import time
+from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
@@ -129,7 +131,7 @@ def write(commit: str, out: Path) -> None:
     make_keys_cheap_and_certificates_lasting()
     with tempfile.TemporaryDirectory(prefix="keyquorum-data-") as folder:
         root = Path(folder)
-        facts = {"6fa53a4": write_first, "9fa55e6": write_second}[commit](root)
+        facts = {"6fa53a4": write_first, "9fa55e6": write_second, "eb8594e": write_third}[commit](root)
         facts |= {"commit": commit, "written_at": int(time.time()), "passphrase": PASSPHRASE}
         (root / "facts.json").write_text(json.dumps(facts, indent=1, sort_keys=True) + "\n")
         with tarfile.open(out / "data.tar.xz", "w:xz", preset=6) as archive:
@@ -157,11 +159,40 @@ def back_up(folder: Path, vault: Path) -> None:
         str(vault / "vault.pub"), "--out", str(vault / "is-1.backup"))  # fmt: skip
 
 
+# -- release 0.3 -------------------------------------------------------------------------------------------------------
+
+
+def write_third(root: Path) -> dict[str, object]:
+    """As for release 0.2, in a cluster whose ledger decides."""
+    os.environ["XDG_STATE_HOME"] = str(root / "state")  # the key of the packed job
+    return write_second(root, use_third)
+
+
+def use_third(running, files: Path) -> dict[str, object]:
+    """Adds a small secret, a derived key, a rewrapped data set and a team."""
+    plain, sealed = files / "cohort.csv", files / "moved.kqs"
+    with running.connect() as client:
+        secret = client.cipher("demo", classification="research").encrypt(b"hunter2")
+        derived = client.derive_key("data", "disk", key="demo", classification="research")
+        client.key_create("moving")
+        client.encrypt("moving", plain, sealed, classification="research", name="moved")
+        client.data_push(sealed)
+        client.key_rotate("moving")
+    sealed.unlink()
+    keyquorum, profile = program("keyquorum"), ["--profile", str(running.layout.profile)]
+    ask(*keyquorum, "data", "rewrap", "--all", "--key", "moving", *profile)
+    ask(*keyquorum, "team", "add", "hospital", "--until", "10d", "--may", "decrypt", *profile)
+    return {"secret": secret.hex(), "key_check": derived.key_check.hex()}
+
+
 # -- release 0.2 -------------------------------------------------------------------------------------------------------
 
 
-def write_second(root: Path) -> dict[str, object]:
-    """Two owners share data. The cluster is killed while an agent runs a service."""
+def write_second(root: Path, more: Callable[..., dict[str, object]] = lambda *_: {}) -> dict[str, object]:
+    """Two owners share data. The cluster is killed while an agent runs a service.
+
+    ``more`` adds the data of a later release, and returns its facts.
+    """
     from keyquorum_local.cluster import Cluster
     from tests.support.agents import Agent
     from tests.support.cluster import Running
@@ -178,6 +209,7 @@ def write_second(root: Path) -> dict[str, object]:
         ask(*program("keyquorum"), "key", "export", "demo", "--out", sealing_key, *client_options)
         pack = ["job", "pack", str(write_job(files / "packed")), "--to", sealing_key, "--region", "eu"]
         facts["packed"] = ask(*program("keyquorum"), *pack, "--out", str(files / "job.kqj"), *client_options)["job_id"]
+        facts |= more(Running(layout, cluster), files)
         with Agent(layout, "run", "hospital/kept", instance="web-1") as agent:
             agent.ready()
             for process in reversed(cluster.processes):

@@ -41,7 +41,7 @@ def test_no_member_is_gone(
         return json.loads(done.stdout)
 
     found = collect(ask, layout.root, tmp_path)
-    for release in ("release_1", "release_2"):
+    for release in ("release_1", "release_2", "release_3"):
         old = json.loads((DATA / release / "json_members.json").read_text())
         # The names of a worker's packages are data, and depend on its environment.
         kept = {line: {name for name in members if "[].packages." not in name} for line, members in old.items()}

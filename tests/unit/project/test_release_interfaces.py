@@ -12,7 +12,7 @@ from tests.support.processes.interfaces import broken, describe
 DATA = Path(__file__).parents[2] / "data"
 
 
-@pytest.mark.parametrize("release", ["release_1", "release_2"])
+@pytest.mark.parametrize("release", ["release_1", "release_2", "release_3"])
 def test_names_commands_metrics_and_messages_are_still_there(release: str) -> None:
     old = json.loads((DATA / release / "interfaces.json").read_text())
     new = json.loads(json.dumps(describe()))

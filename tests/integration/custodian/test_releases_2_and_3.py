@@ -1,4 +1,4 @@
-"""Tests that today's code opens the files of release 0.2, and that what was revoked stays revoked.
+"""Tests that today's code opens the files of releases 0.2 and 0.3, and that what was revoked stays revoked.
 
 ``scripts/make_release_data.py`` wrote the files. The README next to them describes their content.
 """
@@ -27,9 +27,10 @@ from tests.support.processes.release_data import ReleaseData, Upgraded, upgraded
 from tests.support.processes.two_owners import COHORT, KEY, forget_revocations
 
 
-@pytest.fixture
-def data(tmp_path: Path) -> ReleaseData:
-    return ReleaseData("release_2", tmp_path / "release")
+@pytest.fixture(params=["release_2", "release_3"])
+def data(request, tmp_path: Path, monkeypatch) -> ReleaseData:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "release" / "state"))
+    return ReleaseData(request.param, tmp_path / "release")
 
 
 @asynccontextmanager
@@ -101,6 +102,21 @@ async def test_data_grants_services_and_jobs_go_on_and_revocations_hold(
             await asyncio.to_thread(ended.ends, 125, "every custodian refused: service ended was revoked")
 
 
+@pytest.mark.parametrize("data", ["release_3"], indirect=True)
+async def test_secrets_derived_keys_rewrapped_data_and_teams_go_on(data, tmp_path, monkeypatch):
+    async with upgraded(data, monkeypatch) as now:
+        alice = now.client
+        assert (await alice.key_rotate(KEY)).epoch == 3
+        cipher = alice.cipher(KEY, classification="research")
+        assert await cipher.decrypt(bytes.fromhex(data.facts["secret"])) == b"hunter2"
+        derived = await alice.derive_key("data", "disk", key=KEY, classification="research", epoch=2)
+        assert derived.key_check.hex() == data.facts["key_check"]
+        await alice.data_pull("moved", tmp_path / "moved.kqs")
+        assert (await alice.decrypt(tmp_path / "moved.kqs", tmp_path / "moved.csv")).epoch == 2
+        assert (tmp_path / "moved.csv").read_text() == COHORT
+        assert [each.as_dict()["actions"] for each in await alice.team()] == [("decrypt",)]
+
+
 def test_a_backup_of_the_release_verifies_and_restores(data: ReleaseData, tmp_path: Path) -> None:
     vault, operators = data.folder / "vault", data.cluster / "operators.json"
     key = backup_files.load_recipient(vault / "vault", PASSPHRASE)
@@ -116,4 +132,4 @@ def test_a_backup_of_the_release_verifies_and_restores(data: ReleaseData, tmp_pa
         held.append({(row.key_id, row.epoch): store.seeds(row) for row in store.epochs()})
         store.close()
     assert held[0] == held[1]
-    assert [name for name, seeds in sorted(held[0].items()) if seeds] == [(KEY, 1), (KEY, 2)]
+    assert [name for name, seeds in sorted(held[0].items()) if seeds and name[0] == KEY] == [(KEY, 1), (KEY, 2)]
