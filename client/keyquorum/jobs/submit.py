@@ -106,9 +106,9 @@ def prepare(
 ) -> PreparedJob:
     """Make and sign the job's manifest. ``suite`` is that of the epoch; workers use the same.
 
-    ``not_after`` defaults to a day from now, or to twice the job's ``wall_seconds`` if that is longer. ``provenance``
-    names files with provenance statements (:func:`read_statements`). Raises :class:`MalformedError` for values
-    that a manifest cannot have, and the errors of :func:`read_statements`.
+    ``not_after`` defaults to a day from the start, or to twice the job's ``wall_seconds`` if that is longer.
+    ``provenance`` names files with provenance statements (:func:`read_statements`). Raises :class:`MalformedError` for
+    values that a manifest cannot have, and the errors of :func:`read_statements`.
     """
     start = now - CLOCK_SKEW if not_before is None else not_before
     end = not_after
@@ -117,7 +117,7 @@ def prepare(
     if end is None:
         # Policies measure the window from its start: a job of 7 days must fit into a limit of 14.
         twice = max(start, now - CLOCK_SKEW) + 2 * settings.resources.wall_seconds
-        end = min(max(now + DEFAULT_WINDOW, twice), start + MAX_LIFETIME)
+        end = min(max(max(start, now) + DEFAULT_WINDOW, twice), min(start, now) + MAX_LIFETIME)
     _check_window(start, end, now)
     manifest = Manifest(
         subjects=subjects,
@@ -157,11 +157,14 @@ async def key_for_team(session: Session, record: KeyRecord) -> KeyToSeal:
 
 
 def _check_window(start: int, end: int, now: int) -> None:
-    if not max(start, now) < end <= start + MAX_LIFETIME:
+    latest = min(start, now) + MAX_LIFETIME
+    if now < latest <= start:
+        raise wrong("not_before", f"a time before {moment(latest)}", moment(start))
+    if not max(start, now) < end <= latest:
         raise MalformedError(
             Reason.MALFORMED,
             "not_after is " + ("too late" if end > max(start, now) else "too early"),
-            expected=f"a time {between(max(start, now), start + MAX_LIFETIME)}",
+            expected=f"a time {between(max(start, now), latest)}",
             actual=moment(end),
             next_step=f"A job's time window lasts at most {MAX_LIFETIME // 86400} days. A number is a unix time; write "
             'a duration as "12h" or as a timedelta.',

@@ -68,6 +68,7 @@ from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.answers import next_step
 from keyquorum_core.release.key_request import KeyRequest, peek_request
+from keyquorum_core.times import moment
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import Peer
 
@@ -501,6 +502,8 @@ class JobRequests:
         lack = why_not(needs, machine or Machine())
         if lack is not None:
             raise RefusedError(Reason.UNSUPPORTED, f"worker {worker} cannot run job {job_id}: {lack.text}")
+        if self._clock() < needs.start:
+            raise RefusedError(Reason.NOT_YET_VALID, f"job {job_id} waits for its start at {moment(needs.start)}")
         until = time.monotonic() + seconds
         if needs.nodes > 1:
             return await self._claim_rank(worker, job_id, machine or Machine(), needs.nodes, until)

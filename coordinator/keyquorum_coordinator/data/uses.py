@@ -13,7 +13,7 @@ from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
-from keyquorum_core.job.manifest import Manifest, peek_manifest
+from keyquorum_core.job.manifest import Manifest, lifetime, peek_manifest
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 
 __all__ = ["of_cluster", "of_data_set"]
@@ -77,7 +77,7 @@ def _use(own_id: str, manifest: Manifest, workers: list[str]) -> pb.Use:
         evidence_types=manifest.evidence_types,
         purposes=manifest.purposes,
         egress=manifest.options.egress,
-        lifetime_seconds=manifest.not_after - manifest.not_before,
+        lifetime_seconds=lifetime(manifest),
         wall_seconds=manifest.resources.wall_seconds,
         cpus=manifest.resources.cpus,
         gpus=manifest.resources.gpus,

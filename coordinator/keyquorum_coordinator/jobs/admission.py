@@ -159,7 +159,7 @@ def _check_caller(owner: str, caller: str) -> None:
 
 def _check_window(manifest: Manifest | KeyRequest, now: int) -> None:
     try:
-        manifests.check_window(manifest, now)
+        manifests.check_window(manifest, now, for_owner=True)
     except RefusedError as error:
         if manifest.not_before <= manifest.issued_at:  # it was valid by the owner's clock
             error.next_step = (

@@ -89,6 +89,7 @@ __all__ = [
     "Subject",
     "check_window",
     "job_id",
+    "lifetime",
     "open_manifest",
     "open_opening",
     "open_result",
@@ -107,6 +108,8 @@ PREDICATE_TYPE: Final = "urn:keyquorum:job-manifest:v1"
 
 MAX_LIFETIME: Final = 30 * 24 * 3600
 """The longest time from ``not_before`` to ``not_after``, in seconds, so that a forgotten manifest expires."""
+_OWNERS_SKEW: Final = 120
+"""The seconds by which an owner's clock may be ahead."""
 MAX_SUBJECTS: Final = 4096
 MAX_ARGUMENTS: Final = 64
 _MAX_ARGUMENT: Final = 4096
@@ -422,15 +425,26 @@ class _InTime(Protocol):
     def not_after(self) -> int: ...
 
 
-def check_window(manifest: _InTime, now: int) -> None:
-    """Raises :class:`RefusedError` (``NOT_YET_VALID``, ``EXPIRED``) outside ``not_before`` ≤ now < ``not_after``."""
-    if manifest.not_before <= now < manifest.not_after:
+def lifetime(manifest: Manifest) -> int:
+    """The seconds that policies limit: the time window, and the wait for it."""
+    return manifest.not_after - min(manifest.not_before, manifest.issued_at)
+
+
+def check_window(manifest: _InTime, now: int, *, for_owner: bool = False) -> None:
+    """Raises :class:`RefusedError` (``NOT_YET_VALID``, ``EXPIRED``) outside ``not_before`` ≤ now < ``not_after``.
+
+    A job that starts later is valid ``for_owner`` from when it was signed, because the owner must encrypt it.
+    """
+    start = manifest.not_before
+    if for_owner and isinstance(manifest, Manifest) and manifest.issued_at < start:
+        start = min(start, max(manifest.issued_at, manifest.not_after - MAX_LIFETIME) - _OWNERS_SKEW)
+    if start <= now < manifest.not_after:
         return
-    early = now < manifest.not_before
+    early = now < start
     raise RefusedError(
         Reason.NOT_YET_VALID if early else Reason.EXPIRED,
         "the manifest is not yet valid" if early else "the manifest has expired",
-        expected=f"a time {between(manifest.not_before, manifest.not_after)}",
+        expected=f"a time {between(start, manifest.not_after)}",
         actual=moment(now),
         next_step="Wait until then." if early else "Submit the job again with a new time window.",
     )

@@ -16,7 +16,7 @@ from typing import Final
 
 from keyquorum_core.datasets.header import Description
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.manifest import Manifest, job_id, payload
+from keyquorum_core.job.manifest import Manifest, job_id, lifetime, payload
 from keyquorum_core.policy.schema import PRINCIPALS, RESOURCES
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import KeyRequest
@@ -263,7 +263,7 @@ class JobFacts:
             purposes=manifest.purposes,
             key=manifest.key_id,
             epoch=manifest.epoch,
-            lifetime_seconds=manifest.not_after - manifest.not_before,
+            lifetime_seconds=lifetime(manifest),
             wall_seconds=manifest.resources.wall_seconds,
             cpus=manifest.resources.cpus,
             gpus=manifest.resources.gpus,

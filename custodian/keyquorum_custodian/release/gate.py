@@ -457,7 +457,7 @@ class Gate:
     def _check_window(self, case: _Case) -> None:
         """The manifest is valid now, by this custodian's clock."""
         # Anyone who has seen a manifest could send it again years later.
-        manifest.check_window(case.verified.manifest, case.now)
+        manifest.check_window(case.verified.manifest, case.now, for_owner=not case.request.evidence)
 
     def _check_key(self, case: _Case) -> None:
         """This custodian serves the epoch, which is active or retired. Canary keys are only for owners of drills, and

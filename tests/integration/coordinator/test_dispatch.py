@@ -32,6 +32,18 @@ async def waits_for(alice: Caller, job: str) -> str:
     return (await alice.jobs.Get(pb.GetJobRequest(job_id=job))).waits_for
 
 
+async def test_a_job_waits_for_its_start_and_holds_up_no_other(running, owner, alice):
+    start, dispatcher = int(time.time()) + 600, running.server.job_requests.dispatcher
+    later = await run_job(owner, alice, not_before=start, not_after=start + 600)
+    sooner = await run_job(owner, alice)
+    assert (await dispatcher.claim("w1", None, 0)).job_id == sooner
+    assert await dispatcher.claim("w2", None, 0) is None
+    assert (await waits_for(alice, later)).startswith("its start at ")
+    assert (await refusal(claim(running.caller("worker", "w3"), later))).reason is Reason.NOT_YET_VALID
+    dispatcher._clock = lambda: start + 30
+    assert (await dispatcher.claim("w2", None, 5)).job_id == later
+
+
 async def test_one_ready_job_wakes_one_of_many_workers(running: Running, owner: Owner, alice: Caller) -> None:
     worker = running.caller("worker", "w1")
     waiting = [

@@ -304,9 +304,24 @@ def test_a_leaf_in_other_bytes_is_refused(committee: Committee, node: Node) -> N
 
 def test_a_manifest_whose_window_has_not_begun_is_refused(committee: Committee, node: Node) -> None:
     now = int(committee.clock())
-    envelope = signed(committee, not_before=now + 1, not_after=now + 100)
+    envelope = signed(committee, not_before=now + 1, not_after=now + 100, issued_at=now + 1)
     error = refused(node, committee.owner_request(envelope), "window", Reason.NOT_YET_VALID)
     assert error.actual == moment(now)
+
+
+def test_before_a_later_start_only_the_owner_gets_the_key(committee, node, worker):
+    now = int(committee.clock())
+    envelope = signed(committee, issued_at=now, not_before=now + 3600, not_after=now + 7200)
+    assert node.gate.release(committee.owner_request(envelope))
+    refused(node, committee.worker_request(committee.evidence(*worker), envelope), "window", Reason.NOT_YET_VALID)
+    assert manifest.lifetime(manifest.peek_manifest(envelope)) == 7200
+
+
+@pytest.mark.parametrize(("issued", "start"), [(121, 3600), (0, 31 * 86400)])
+def test_a_later_start_gives_the_owner_no_unlimited_window(committee, node, issued, start):
+    now = int(committee.clock())
+    envelope = signed(committee, issued_at=now + issued, not_before=now + start, not_after=now + start + 60)
+    refused(node, committee.owner_request(envelope), "window", Reason.NOT_YET_VALID)
 
 
 def test_a_manifest_whose_window_is_past_is_refused(committee: Committee, node: Node) -> None:
@@ -431,7 +446,9 @@ def _attacks(committee: Committee, worker: tuple[RecipientKey, Identity]) -> dic
             committee.owner_request(), manifest=_without_signatures(signed(committee), 1)
         ),
         "leaf": lambda: committee.owner_request(job_id="a" * 26),
-        "window": lambda: committee.owner_request(signed(committee, not_before=now + 9, not_after=now + 99)),
+        "window": lambda: committee.owner_request(
+            signed(committee, not_before=now + 9, not_after=now + 99, issued_at=now + 9)
+        ),
         "key": lambda: committee.owner_request(signed(committee, epoch=7)),
         "ledger": lambda: dataclasses.replace(committee.owner_request(), inclusion=NOWHERE),
         "recipient": lambda: committee.worker_request(committee.evidence(*worker, measurement=b"\1" * 48)),

@@ -32,6 +32,7 @@ from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.times import moment
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
 
@@ -124,7 +125,7 @@ class Dispatcher:
 
     def _spare_for(self, job: Queued) -> str | None:
         """A worker that can begin this job now, and for which the queue has nothing."""
-        if job.needs.nodes > 1 or self._woken.is_set():
+        if job.needs.nodes > 1 or job.needs.start or self._woken.is_set():
             return None
         now = self._clock()
         free = (each for name, each in self._spare.items() if name in self._waiting and _is_free(each, now))
@@ -186,7 +187,7 @@ class Dispatcher:
         machines = {each.machine for each in free.values()}  # most workers have the same machine
         async with aclosing(self._queue.in_turn(int(now))) as jobs:
             async for job in jobs:
-                if all(why_not(job.needs, machine) for machine in machines):
+                if now < job.needs.start or all(why_not(job.needs, machine) for machine in machines):
                     continue
                 if job.needs.nodes > 1:
                     gathered[job.job_id] = job
@@ -382,6 +383,8 @@ class _WaitReasons:
 
     def of(self, job_id: str, needs: Needs) -> Lack:
         """The reason why this ready job waits."""
+        if self._now < needs.start:
+            return Lack(Wait.START_TIME, f"its start at {moment(needs.start)}")
         held_up = self._held_up.get(job_id)
         if held_up is not None and self._now < held_up.until:
             return Lack(Wait.CUSTODIANS, f"the custodians: {held_up}")

@@ -13,6 +13,9 @@ from keyquorum_core.job.manifest import Manifest
 
 __all__ = ["Lack", "Machine", "Needs", "Room", "Wait", "why_not"]
 
+_START_MARGIN = 30
+"""The seconds by which the clock of a worker or a custodian may be behind. It would refuse a job before its start."""
+
 
 class Wait(StrEnum):
     """The reasons why a ready job can wait. The values are labels of a metric."""
@@ -26,6 +29,7 @@ class Wait(StrEnum):
     FEATURE = "feature"
     ACCEPTED_WORKER = "accepted-worker"
     CUSTODIANS = "custodians"
+    START_TIME = "start-time"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +42,7 @@ class Lack:
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """The part of a manifest that decides where the job runs. ``inputs`` are digests of things that workers cache."""
+    """The part of a manifest that decides where and when the job runs. ``inputs`` are digests of what workers cache."""
 
     gpus: int
     cpus: int
@@ -48,6 +52,8 @@ class Needs:
     features: frozenset[str]
     inputs: frozenset[str]
     nodes: int = 1
+    start: int = 0
+    """Unix seconds, if the owner has asked for a later start."""
 
     @staticmethod
     def of(manifest: Manifest) -> Needs:
@@ -61,6 +67,7 @@ class Needs:
             features=manifest.needs,
             inputs=frozenset({manifest.software_id, *options.data_sets} - {""}),
             nodes=options.nodes,
+            start=manifest.not_before + _START_MARGIN if manifest.not_before > manifest.issued_at else 0,
         )
 
 
