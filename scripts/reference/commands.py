@@ -27,7 +27,10 @@ _ROLES = {
 _INTRODUCTION = """\
 These pages have the same text as `--help`, which works after every command. `keyquorum` ends with the status 0 for \
 success, 1 for an error with a [reason code](../reason-codes.md), and 2 for wrong usage. With `--json`, it prints an \
-error as JSON too."""
+error as JSON too.
+
+If you repeat an option that takes a list, all values count. For any other option, the last value counts, and the \
+command warns."""
 _PLUGIN = "`age-plugin-keyquorum` has no commands of its own: [age and SOPS](../../guides/owner/age.md) start it."
 
 

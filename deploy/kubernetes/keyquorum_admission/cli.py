@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import sys
+from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from typer.core import TyperCommand
 
 from keyquorum_admission import __version__
 
@@ -27,6 +29,18 @@ app = typer.Typer(
 
 Config = Annotated[Path, typer.Option("--config", help="The configuration, admission.toml.", dir_okay=False)]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
+
+
+class _Command(TyperCommand):
+    """Warns of a repeated option as the other programs do, whose runtime this one does not import."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        order: list[Any] = self.make_parser(ctx).parse_args(list(args))[2]
+        for option, count in Counter(order).items():
+            if count > 1 and not (option.is_flag or option.multiple or ctx.resilient_parsing):
+                warning = f"{option.opts[0]} takes one value, but was given {count} times. Only the last counts."
+                print(f"warning: {warning}", file=sys.stderr)
+        return super().parse_args(ctx, args)
 
 
 def _print_json(value: object) -> None:
@@ -56,7 +70,7 @@ def options(
     """The options before a command. Their callbacks do the work."""
 
 
-@app.command()
+@app.command(cls=_Command)
 def serve(
     config: Config,
     level: Annotated[
@@ -90,7 +104,7 @@ def serve(
         raise typer.Exit(_refuse(error, as_json)) from None
 
 
-@app.command()
+@app.command(cls=_Command)
 def check(
     files: Annotated[list[Path], typer.Argument(help="Manifest files (YAML or JSON).", dir_okay=False)],
     config: Config,

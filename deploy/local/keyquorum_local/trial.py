@@ -214,7 +214,7 @@ def _manifest(settings: JobSettings, subjects: tuple[Subject, ...]) -> Manifest:
 
 def _samples(wanted: Mapping[str, str], given: Sequence[str]) -> dict[str, Path]:
     """The sample for each path of the folder's data sets. ``cohort`` also names ``hospital/cohort``."""
-    out = {}
+    out: dict[str, Path] = {}
     for each in given:
         name, _, sample = each.partition("=")
         fitting = [name] if name in wanted else [full for full in wanted if full.rpartition("/")[2] == name]
@@ -223,7 +223,9 @@ def _samples(wanted: Mapping[str, str], given: Sequence[str]) -> dict[str, Path]
             raise MalformedError(Reason.MALFORMED, "bad --data", expected=expected, actual=each)
         if not os.path.exists(sample):
             raise MalformedError(Reason.NOT_FOUND, "the sample is missing", expected=f"a file or folder {sample}")
-        out[wanted[fitting[0]]] = Path(sample).absolute()
+        path = Path(sample).absolute()
+        if out.setdefault(wanted[fitting[0]], path) != path:
+            raise MalformedError(Reason.MALFORMED, "bad --data", expected=f"one sample for {name}", actual="two")
     for name, mount in wanted.items():
         if mount not in out:
             step = f"Add --data {name}=PATH, with a file if a file was sealed, and with a folder if a folder was."

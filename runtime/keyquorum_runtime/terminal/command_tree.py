@@ -7,6 +7,7 @@ are ``Any`` here.
 from __future__ import annotations
 
 import inspect
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from functools import cache
@@ -82,8 +83,8 @@ def end_with(error: BaseException, program: Program, command_path: str) -> None:
     def fail() -> None:
         raise error
 
-    command.parse_args = lambda ctx, args: []
-    command.invoke = lambda ctx: ctx.invoke(fail)
+    command.params = []
+    command.callback = fail
     root.main(words, prog_name=program.name)
 
 
@@ -166,7 +167,7 @@ class PlainCommand(TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         given = list(args)
         rest: list[str] = super().parse_args(ctx, args)
-        ctx.meta[_TYPED] = self.make_parser(ctx).parse_args(given)[0]  # a path no longer shows whether it was ./-
+        ctx.meta[_TYPED] = _as_typed(self, ctx, given)  # a path no longer shows whether it was ./-
         return rest
 
     def invoke(self, ctx: Any) -> Any:
@@ -186,6 +187,12 @@ class PlainCommand(TyperCommand):
 
 
 class _Group(TyperGroup):
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        given = list(args)
+        rest: list[str] = super().parse_args(ctx, args)
+        _as_typed(self, ctx, given)
+        return rest
+
     def format_options(self, ctx: Any, formatter: Any) -> None:
         # A replaced group lists its replaced commands: each summary names the new one.
         visible = [(name, _summary(each)) for name, each in self.commands.items() if self.hidden or not each.hidden]
@@ -193,6 +200,21 @@ class _Group(TyperGroup):
             formatter.write_dl(visible)
         if self.params:
             _write_parameters(self, ctx, formatter)
+
+
+def _as_typed(command: Any, ctx: Any, given: list[str]) -> Any:
+    """What the user typed for each parameter. Warns if a later value replaces an earlier one.
+
+    That is no error, because scripts override their own defaults in this way. A value can be secret, and is not shown.
+    """
+    typed, _, order = command.make_parser(ctx).parse_args(given)
+    for option, count in Counter(order).items():
+        if count == 1 or option.multiple or ctx.resilient_parsing:
+            continue
+        if option.secondary_opts or not option.is_flag:
+            name = "/".join([option.opts[0], *option.secondary_opts[:1]])
+            typer.echo(f"warning: {name} takes one value, but was given {count} times. Only the last counts.", err=True)
+    return typed
 
 
 def _summary(command: Any) -> str:

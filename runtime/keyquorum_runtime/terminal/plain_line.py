@@ -123,7 +123,7 @@ def _split(parameters: Sequence[_Parameter], words: Sequence[str]) -> Mapping[st
             continue
         flag, equals, text = word.partition("=")
         option = options.get(flag) if flag.startswith("--") else None
-        if option is None or (equals and option.kind is bool):
+        if option is None or (equals and option.kind is bool) or (option.name in typed and not option.many):
             raise _NotPlainError
         value = True if option.kind is bool else text if equals else next(rest, None)
         if value is None:

@@ -65,7 +65,7 @@ def _parameters(old: dict[str, Any], new: object) -> Iterator[str]:
     for name, what in old.items():
         if name not in new:
             yield f"{name} is gone"
-        elif what[:2] == ["argument", "once"] and new[name] == ["argument", "repeated", *what[2:]]:
+        elif what[1:2] == ["once"] and new[name] == [what[0], "repeated", *what[2:]]:
             continue  # one value is still accepted
         elif new[name] != what and (new[name][:-1], new[name][-1]) != (what[:-1], _OPTIONAL):
             yield f"{name} was {what}, and is {new[name]}"

@@ -135,3 +135,38 @@ def test_a_command_loads_no_module_of_another_group(module, words):
     others = set().union(*map(modules_of, table.values())) - modules_of(table[words[0]])
     modules, _ = imported_by(module, *words, "-h")
     assert modules & (others | {"rich", "grpc"}) == set()
+
+
+@pytest.mark.parametrize("program", APPS)
+def test_no_option_loses_a_value_silently(program, capsys):
+    tried = 0
+    for words, command in every_command(typer.main.get_command(APPS[program])):
+        for option in [each for each in command.params if each.param_type_name == "option" and not each.is_flag]:
+            command.params = [option]
+            option.handle_parse_result = lambda context, values, rest: (None, rest)  # "1" does not fit every type
+            command.make_context(program, [option.opts[0], *["1"] * option.nargs] * 2)
+            warned = f"{option.opts[0]} takes one value" in capsys.readouterr().err
+            assert warned != option.multiple, (words, option.opts)
+            assert option.multiple or "commas" not in (option.help or ""), (words, option.opts)
+            tried += 1
+    assert tried
+
+
+def test_a_plain_line_with_a_repeated_option_warns_without_its_values(tmp_path, capsys):
+    assert keyquorum.cli.run(["key", "list", "--profile", "first", f"--profile={tmp_path}/second.toml"]) == 1
+    warning, *error = capsys.readouterr().err.splitlines()
+    assert warning == "warning: --profile takes one value, but was given 2 times. Only the last counts."
+    assert "second.toml" in "".join(error)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "grant create cohort --to bob --until 1d --output a=1KiB --output a=1GiB",
+        "grant request bob/cohort . --output a=1KiB --output a=1GiB",
+        "roster change roster.json --operator-key key --out next --address a=none --address a=host:1",
+    ],
+)
+def test_a_name_with_two_values_is_wrong_usage(line, capsys):
+    assert keyquorum.cli.run(line.split()) == 2
+    assert "'a' has two different values" in capsys.readouterr().err

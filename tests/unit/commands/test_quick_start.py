@@ -96,7 +96,7 @@ def lines_for(entry):
             words = [value]
         else:
             words = each.flags[-1:] if each.kind is bool else [each.flags[0], "-/", f"{each.flags[-1]}={value}"]
-            words = words[-1:] if each.kind in (int, float) else words
+            words = words[-1:] if each.kind in (int, float) or not each.many else words
         most += words * (1 + each.many) if "/" not in "".join(each.flags) else []
         least += words if each.default is inspect.Parameter.empty else []
     yield from (least, most, least[1:], [*least, "more"], [*least, "--"], [*most, "--json=1"])

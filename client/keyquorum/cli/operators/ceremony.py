@@ -167,7 +167,9 @@ def _write(
 def _changed(policy: KeyPolicy, given: dict[str, int]) -> KeyPolicy:
     from dataclasses import replace
 
-    return replace(policy, **given)  # type: ignore[arg-type]
+    # Evidence is never older than a lease, so a shorter lease shortens that age too.
+    fitting = {"reattest_seconds": min(policy.reattest_seconds, given.get("lease_seconds", policy.lease_seconds))}
+    return replace(policy, **(fitting | given))  # type: ignore[arg-type]
 
 
 def repair(

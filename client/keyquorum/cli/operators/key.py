@@ -51,9 +51,12 @@ def create(
         str, typer.Option(help="How long a worker may keep a released key before it must renew its lease: 5s to 7d.")
     ] = _LEASE,
     reattest: Annotated[
-        str,
-        typer.Option(help="Maximum age of the worker's evidence when it renews a lease. At most as long as the lease."),
-    ] = _REATTEST,
+        str | None,
+        typer.Option(
+            help="Maximum age of the worker's evidence when it renews a lease. At most as long as the lease."
+            f" Default: {_REATTEST}, or the lease if that is shorter."
+        ),
+    ] = None,
     rotate_after: Annotated[
         str, typer.Option(help="Rotate the key automatically when its epoch is this old: never, or at least 60s.")
     ] = "never",
@@ -85,7 +88,7 @@ def create(
 
     policy = KeyPolicy(
         lease_seconds=duration(lease),
-        reattest_seconds=duration(reattest),
+        reattest_seconds=min(duration(_REATTEST), duration(lease)) if reattest is None else duration(reattest),
         rotate_after_seconds=duration(rotate_after),
         retain_seconds=duration(retain),
         absent_at_most=absent_at_most,

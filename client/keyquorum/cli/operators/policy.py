@@ -207,6 +207,8 @@ def analyze(
             # A bundle of `cluster apply` also names the custodians that have left.
             present = [each for each in sources[where].custodians if each in rule.ids]
             for custodian in (name,) if name else present or sources[where].custodians:
+                if custodian in seats:
+                    output.note(f"warning: {custodian} has several policies. {where} replaces the earlier ones.")
                 seats[custodian] = sources[where].policies
         unknown = sorted(set(seats) - set(rule.ids))
         if unknown or not seats:

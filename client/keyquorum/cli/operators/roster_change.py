@@ -17,6 +17,7 @@ from keyquorum.cli.operators.roster import (
     warn_of_older_nodes,
 )
 from keyquorum.cli.ui import output
+from keyquorum.cli.ui.lists import by_name
 from keyquorum_core.errors import Reason, RefusedError
 
 __all__ = ["change", "follow", "merge"]
@@ -98,6 +99,7 @@ def change(
 
     if not all("=" in each for each in address or ()):
         raise typer.BadParameter("must be ID=HOST:PORT or ID=none", param_hint="--address")
+    addresses = by_name((pair.partition("=")[::2] for pair in address or ()), "--address")
     envelope = read_bytes(current, "roster")
     known = peek_roster(envelope)
     if not check_current(envelope, current, profile, operator_key):
@@ -161,7 +163,7 @@ def change(
         drop_witnesses=drop_witness or (),
         witnesses_needed=witnesses_needed,
         oldest_release=oldest_release,
-        addresses=dict(each.split("=", 1) for each in address or ()),
+        addresses=addresses,
         signers=[each.identity for each in signers],
     )
     write_new(out, made.envelope, private=False)

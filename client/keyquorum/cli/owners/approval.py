@@ -17,7 +17,7 @@ __all__ = ["ask", "decide", "list_requests"]
 
 
 def ask(
-    to: Annotated[str, typer.Option(help="The people to ask, with commas between them.")],
+    to: Annotated[list[str], typer.Option(help="The people to ask, with commas between them. Repeatable.")],
     reason: Annotated[str, typer.Option(help="Why you need it. Approvers and policies read this.")],
     key: Annotated[str | None, typer.Option(help="Ask for all releases of this key, with --classification.")] = None,
     classification: Annotated[str | None, typer.Option(help="The classification of these releases.")] = None,
@@ -34,7 +34,7 @@ def ask(
     To ask for just the release that another command needs, and wait for it, set KEYQUORUM_REASON for that command.
     """
     with output.client_of(profile, passphrase_file) as client:
-        made = client.approval_ask(to, reason, key=key, classification=classification, until=until, job=job)
+        made = client.approval_ask(",".join(to), reason, key=key, classification=classification, until=until, job=job)
     if as_json:
         output.emit(made.as_dict())
         return

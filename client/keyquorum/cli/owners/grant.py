@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from keyquorum.cli.owners.grant_limits import output_limit
-from keyquorum.cli.owners.seal import words
 from keyquorum.cli.ui import output
+from keyquorum.cli.ui.lists import by_name, words
 
 __all__ = ["create", "digest", "list_grants", "revoke"]
 
@@ -65,7 +65,7 @@ def create(
 
     It ends your earlier grants of this data set that the same job could use.
     """
-    limits = dict(map(output_limit, outputs)) if outputs else None
+    limits = by_name(map(output_limit, outputs), "--output") if outputs else None
     with output.client_of(profile, passphrase_file) as client:
         made = client.grant_create(
             data,

@@ -13,6 +13,7 @@ import typer
 from keyquorum.cli.owners.grant_limits import output_limit
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
+from keyquorum.cli.ui.lists import by_name
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ def request(
     as_json: output.JsonOption = False,
 ) -> None:
     """Ask a data's owner for a grant. Only that owner can read your code."""
-    limits = dict(map(output_limit, outputs or ()))
+    limits = by_name(map(output_limit, outputs or ()), "--output")
     with output.client_of(profile, passphrase_file) as client, bars() as progress:
         made = client.grant_request(
             data,

@@ -76,10 +76,10 @@ def submit(
     priority: Annotated[int, typer.Option(min=-100, max=100, help="Your jobs with a higher priority run first.")] = 0,
     name: Annotated[str, typer.Option(help="A name to find the job by. Only you can read it.")] = "",
     array: Annotated[
-        str | None,
+        list[str] | None,
         typer.Option(
             metavar="0-99",
-            help="Submit one job for each index: 0-99, 1,5,7 or 0-20:5. Each gets KEYQUORUM_ARRAY_INDEX.",
+            help="Submit one job for each index: 0-99, 1,5,7 or 0-20:5. Each gets KEYQUORUM_ARRAY_INDEX. Repeatable.",
         ),
     ] = None,
     wait: Annotated[bool, typer.Option("--wait", help="Wait until the job ends, and show its result.")] = False,
@@ -121,7 +121,7 @@ def submit(
     with output.client_of(profile, passphrase_file) as client:
         if array is not None:
             with bars() as report:
-                members = client.submit_array(folder, array, progress=report, **options)
+                members = client.submit_array(folder, ",".join(array), progress=report, **options)
             _show_array(client, members, wait or out is not None, out, timeout, as_json)
             return
         with bars() as report:
@@ -237,19 +237,21 @@ def list_jobs(
     limit: Annotated[int, typer.Option(min=1, help="Show at most this many jobs.")] = 50,
     after: Annotated[str | None, typer.Option(metavar="JOB", help="Continue the list after this job.")] = None,
     search: Annotated[
-        str, typer.Option(metavar="WORDS", help="Only jobs that have each word in their name, or as state, key or id.")
-    ] = "",
+        list[str] | None,
+        typer.Option(metavar="WORDS", help="Only jobs that have each word in their name, or as state, key or id."),
+    ] = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """List your jobs, newest first, and what they wait for."""
+    wanted = " ".join(search or ())
     with output.client_of(profile, passphrase_file) as client:
-        found = client.jobs(limit=limit, after=after, search=search)
+        found = client.jobs(limit=limit, after=after, search=wanted)
     if as_json:
         output.emit({"jobs": [each.as_dict() for each in found]})
         return
-    if search and not found:
+    if wanted and not found:
         output.line("No job has all of these words in its name, or as its state, key or id.")
         return
     columns = ["job", "state", "key", "worker", "updated"]
@@ -266,7 +268,7 @@ def list_jobs(
     for what, (first, *others) in waiting.items():
         output.line(f"{first} {f'and {len(others)} more wait' if others else 'waits'} for {what}")
     if len(found) == limit:
-        again = f" --search {shlex.quote(search)}" if search else ""
+        again = f" --search {shlex.quote(wanted)}" if wanted else ""
         output.note(f"For older jobs: keyquorum job list{again} --after {found[-1].id}")
 
 

@@ -10,12 +10,13 @@ import typer
 
 from keyquorum.cli.ui import output, pipes
 from keyquorum.cli.ui.bars import bars
+from keyquorum.cli.ui.lists import words
 from keyquorum_core.encoding.names import read_aloud
 
 if TYPE_CHECKING:
     from keyquorum_core.datasets.sealing_key import SealingKey
 
-__all__ = ["IdentityOption", "OperatorsOption", "OutOption", "ToOption", "export", "offline", "seal", "words"]
+__all__ = ["IdentityOption", "OperatorsOption", "OutOption", "ToOption", "export", "offline", "seal"]
 
 _KNOWN_SECONDS = 600
 
@@ -126,11 +127,6 @@ def _check_classification(profile: Path, key: SealingKey, classification: str) -
             known.set()
             return
     output.note(f"The cluster could not confirm the classification {classification}. `data push` checks it again.")
-
-
-def words(values: list[str] | None) -> list[str]:
-    """The values of an option that may be repeated, or separated by commas."""
-    return [word.strip() for each in values or () for word in each.split(",")]
 
 
 def seal(

@@ -35,7 +35,7 @@ def _show(service: ServiceRecord) -> None:
 def create(
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="The folder with service.toml.")],
     key: Annotated[str, typer.Option(help="The key that protects the service and its data sets.")],
-    until: Annotated[str, typer.Option(help="The service's end: ISO 8601, or a time span from now, such as 30d.")],
+    until: Annotated[str, typer.Option(help="The service's end: ISO 8601, or a time span from now, such as 10d.")],
     replicas: Annotated[int | None, typer.Option(help="The most agents that may run it. Default: no limit.")] = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum.cli.ui import output
+from keyquorum.cli.ui.lists import words
 
 if TYPE_CHECKING:
     from keyquorum.jobs.teams.record import DelegationRecord
@@ -21,10 +22,10 @@ def add(
     name: NameArgument,
     until: Annotated[str, typer.Option(help="The end: ISO 8601, or a time span from now, such as 90d.")],
     may: Annotated[
-        str | None,
+        list[str] | None,
         typer.Option(
             help="Some of submit, results, use-data, encrypt, decrypt and store, with commas between them."
-            " Default: all for a person, submit for workloads."
+            " Repeatable. Default: all for a person, submit for workloads."
         ),
     ] = None,
     issuer: Annotated[
@@ -61,7 +62,7 @@ def add(
         made = client.team_add(
             name,
             until=until,
-            actions=None if may is None else [each.strip() for each in may.split(",")],
+            actions=words(may) if may else None,
             issuer=issuer,
             claims=claims,
             identity=identity,
