@@ -583,7 +583,7 @@ class DescribeResponse(_message.Message):
     release_group: _builtins.int
     """The most release requests in one message. 0 if the custodian does not support groups."""
     takes_steps: _builtins.bool
-    """A release stream can carry the steps of ceremonies."""
+    """A release stream can carry the steps of ceremonies. Only release 0.3 sets this."""
     restored: _builtins.bool
     """The custodian was restored from a backup. It does not release, cosign or take part in ceremonies until its peers
     have confirmed that its state is current (restoration.proto).
@@ -842,7 +842,7 @@ class ProposeRequest(_message.Message):
     custodians refuse all ceremonies except destroy.
     """
     unsigned: _builtins.bool
-    """The statements of this step have no signatures (docs/spec/ceremony.md, "Without signatures")."""
+    """Only release 0.3 sets or reads this (docs/spec/ceremony.md, "Beside release 0.3")."""
     @_builtins.property
     def rosters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """DSSE envelopes of earlier rosters, back to the one that the certificate names, for custodians that do not have
@@ -942,7 +942,7 @@ class ShareRequest(_message.Message):
     ahead: _builtins.bool
     """The called custodian's key is left out, because its answer to Propose is still on the way. It adds the key itself."""
     unsigned: _builtins.bool
-    """The statements of this step have no signatures (docs/spec/ceremony.md, "Without signatures")."""
+    """Only release 0.3 sets or reads this (docs/spec/ceremony.md, "Beside release 0.3")."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """DSSE envelopes with the ceremony keys of all participants."""
@@ -999,7 +999,7 @@ class DeliverRequest(_message.Message):
     UNSIGNED_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
     unsigned: _builtins.bool
-    """The statements of this step have no signatures (docs/spec/ceremony.md, "Without signatures")."""
+    """Only release 0.3 sets or reads this (docs/spec/ceremony.md, "Beside release 0.3")."""
     @_builtins.property
     def headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The headers of all participants."""
@@ -1056,7 +1056,7 @@ class ConfirmRequest(_message.Message):
     ahead: _builtins.bool
     """The called custodian's commitments are left out, because they are still on the way. It adds them itself."""
     unsigned: _builtins.bool
-    """The statements of this step have no signatures (docs/spec/ceremony.md, "Without signatures")."""
+    """Only release 0.3 sets or reads this (docs/spec/ceremony.md, "Beside release 0.3")."""
     @_builtins.property
     def commitments(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The commitments of all participants."""
