@@ -64,7 +64,8 @@ def _changed(cluster: Trial, step: Callable[[str], None]) -> None:
     change_one_byte(cluster.image)
     with cluster.boot() as machine:
         cluster.submit(example(), KEY)
-        machine.expect("job done")
+        for event in ("kernel modules", "job claimed", "job done"):  # on a busy machine, each takes minutes
+            machine.expect(event)
     refusals = cluster.refusals()
     for name, _ in cluster.layout.custodians:
         if refusals.get(name, {}).get("reason") != Reason.MEASUREMENT:
