@@ -77,7 +77,6 @@ def test_a_cluster_that_was_off_for_400_days_comes_back_by_the_documented_steps(
     site.go_to(400)
     assert "roster change" in status_of(site, 1)["error"]["next_step"]
     site.change_roster("--certificates")
-    shutil.copy(site.layout.coordinator / "roster.json", site.layout.worker)
     site.coordinator("renew-authority")
     site.issue_certificate("owner", "alice")
     site.issue_certificate("operator", "ops")
