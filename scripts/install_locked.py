@@ -50,7 +50,7 @@ def pip_settings(listing: str) -> dict[str, str]:
 
 def uv_variables(settings: Mapping[str, str]) -> dict[str, str] | None:
     """The variables with which uv obeys these settings of pip, or None if there are none for one of them."""
-    variables = {"UV_INDEX_STRATEGY": "unsafe-first-match"}  # as for pip, any index may have the locked file
+    variables = {"UV_INDEX_STRATEGY": "unsafe-best-match"}  # as for pip, any index may have the locked file
     for name, value in settings.items():
         if name in _VARIABLES:
             variables[_VARIABLES[name]] = ("," if name == "find-links" else " ").join(value.split())

@@ -8,10 +8,7 @@ from types import SimpleNamespace
 import httpx
 import hvac
 import pytest
-import tink
 import yaml
-from tink import aead
-from tink.integration import hcvault
 
 from keyquorum_local.cluster import Process
 from keyquorum_local.layout import program
@@ -215,6 +212,9 @@ def test_hvac(scene, python_client):
 
 
 def test_tink_wraps_its_data_keys(python_client):
+    tink = pytest.importorskip("tink")
+    aead = pytest.importorskip("tink.aead")
+    hcvault = pytest.importorskip("tink.integration.hcvault")
     aead.register()
     remote = hcvault.new_aead("transit/keys/app", python_client)
     envelope = aead.KmsEnvelopeAead(aead.aead_key_templates.AES256_GCM, remote)

@@ -6,7 +6,6 @@ import base64
 import contextlib
 import gc
 import hashlib
-import importlib
 import io
 import json
 from pathlib import Path
@@ -404,9 +403,9 @@ def test_a_stream_that_would_block_is_no_end_and_a_sink_that_takes_nothing_is_an
 
 def tinks(key: bytes) -> Any:
     """Tink's streaming AEAD (its C++ under Python) for ``key``: AES256-GCM-HKDF with 1 MiB segments."""
-    tink = importlib.import_module("tink")
-    streaming_aead = importlib.import_module("tink.streaming_aead")
-    secret = importlib.import_module("tink.secret_key_access")
+    tink = pytest.importorskip("tink")
+    streaming_aead = pytest.importorskip("tink.streaming_aead")
+    secret = pytest.importorskip("tink.secret_key_access")
     streaming_aead.register()
     # google.crypto.tink.AesGcmHkdfStreamingKey {params: {1 MiB, 32, SHA256}, key_value: KEY}, as protobuf writes it
     material = bytes.fromhex("12080880804010201803") + b"\x1a\x20" + key
@@ -465,6 +464,6 @@ def test_tink_refuses_what_we_refuse_but_bytes_behind_a_full_last_segment(case: 
         plain = tink_reads(artifact_, key, ad)
         assert hashlib.sha256(plain).hexdigest() == BY_NAME[case["of"]]["plaintext_sha256"]
     else:
-        error = importlib.import_module("tink").TinkError
+        error = pytest.importorskip("tink").TinkError
         with pytest.raises((error, OSError, ValueError)):
             tink_reads(artifact_, key, ad)
