@@ -1,139 +1,204 @@
-"""Each role is installed alone, from its lock file and wheels built here, into an environment outside the checkout. One
-custodian and the owner use what a git URL of this repository installs. Together they run a job.
-"""
-
-from __future__ import annotations
+"""Tests what users install: each role's wheels alone, a git URL, and the lowest declared versions."""
 
 import json
 import os
 import subprocess
 import sys
-from collections.abc import Mapping
+import tempfile
+from collections import defaultdict
+from importlib import import_module
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
+import typer.main
+import yaml
 
-from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import REGION
-from tests.support.cluster import lay_out
-from tests.support.json_members import write_job
+from tests.support.installed.machine import ROOT, Machine, python_for_the_user
 
-ROOT = Path(__file__).resolve().parents[3]
-ENVIRONMENT = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "VIRTUAL_ENV")}
+pytestmark = pytest.mark.timeout(900)
+
+
+class Role(NamedTuple):
+    package: str
+    program: str
+    most_distributions: int
+
+
 ROLES = {
-    "custodian": ("keyquorum_custodian", "keyquorum-custodian", 45),
-    "coordinator": ("keyquorum_coordinator", "keyquorum-coordinator", 45),
-    "gpu_worker": ("keyquorum_gpu_worker", "keyquorum-worker", 32),
-    "client": ("keyquorum", "keyquorum", 35),
-    "deploy/kubernetes": ("keyquorum_admission", "keyquorum-admission", 30),
+    "custodian": Role("keyquorum_custodian", "keyquorum-custodian", 45),
+    "coordinator": Role("keyquorum_coordinator", "keyquorum-coordinator", 45),
+    "gpu_worker": Role("keyquorum_gpu_worker", "keyquorum-worker", 32),
+    "client": Role("keyquorum", "keyquorum", 35),
+    "deploy/kubernetes": Role("keyquorum_admission", "keyquorum-admission", 30),
 }
-"""The package of each role, its command, and how many distributions it may need at most."""
+WEB = (
+    *("keyquorum.console", "keyquorum.cli.owners.console", "keyquorum.cli.auditors.witness"),
+    "keyquorum_runtime.listeners",
+)
+GATEWAY = ("keyquorum.gateway", "keyquorum.cli.owners.gateway")
+TABLES = ("keyquorum.prepare", "keyquorum.parquet", "keyquorum.cli.owners.prepare")
 OPTIONAL = {
-    "cupy",
-    "httptools",
-    "jinja2",
-    "numpy",
-    "opendp",
-    "oqs",
-    "pkcs11",
-    "psycopg",
-    "pyarrow",
-    "pynvml",
-    "starlette",
-    "tpm2_pytss",
+    **dict.fromkeys(("starlette", "uvicorn", "jinja2"), WEB),
+    **dict.fromkeys(("httptools", "prometheus_client", "tomlkit"), GATEWAY),
+    **dict.fromkeys(("pyarrow", "numpy", "opendp", "openpyxl"), TABLES),
+    "structlog": (*GATEWAY, "keyquorum_runtime.system", "keyquorum_runtime.joining.member"),
+    "blake3": ("keyquorum_core.job.file_hash",),
+    "opentelemetry": ("keyquorum_runtime.tracing",),
+    "pkcs11": ("keyquorum_custodian.keystore.sealing.token",),
+    "psycopg": ("keyquorum_coordinator.storage.engine", "keyquorum_coordinator.storage.postgres_driver"),
 }
-IMPORT_ALL = """
-import importlib, pkgutil, sys
-for module in pkgutil.walk_packages([sys.argv[1]], sys.argv[2] + "."):
-    if not module.name.endswith(("__main__", "migrations.env")):
+"""The packages of extras, and the only modules that may need each."""
+LIBRARIES = ("core", "protos", "runtime")
+SERVERS = ("custodian", "coordinator", "gpu_worker")
+LOCAL_LOCKS = [f"{role}/requirements.lock" for role in ("client", *SERVERS)]
+ENERGY = pytest.approx(-1.137, abs=1e-3)
+
+
+@pytest.fixture(scope="module")
+def machine():
+    python = python_for_the_user()
+    if python is None:
+        pytest.skip("only root can run this version of Python")
+    with tempfile.TemporaryDirectory(prefix="keyquorum-") as home:  # only its owner can enter pytest's folder
+        yield Machine(Path(home), python)
+
+
+def alone(machine, role):
+    members = ("core", role) if role == "deploy/kubernetes" else (*LIBRARIES, role)
+    return machine.environment(f"only-{Path(role).name}", [f"{role}/requirements.lock"], map(machine.wheel, members))
+
+
+def from_wheels(machine):
+    members = (*LIBRARIES, *SERVERS, "client", "deploy/local")
+    return machine.environment("wheels", LOCAL_LOCKS, map(machine.wheel, members))
+
+
+def from_git(machine):
+    return machine.environment("git", LOCAL_LOCKS, [f"keyquorum[local] @ {machine.wheel_from_git.as_uri()}"])
+
+
+def commands_by_module(role):
+    cli = import_module(f"{ROLES[role].package}.cli")
+    lines = defaultdict(list)
+
+    def walk(command, words):
+        lines[command.callback.__module__ if command.callback else "groups"].append(" ".join(words))
+        for name, inner in getattr(command, "commands", {}).items():
+            walk(inner, [*words, name])
+
+    walk(typer.main.get_command(cli.build() if role == "client" else cli.app), [])
+    return lines
+
+
+def lacking(machine, programs, *modules):
+    return json.loads(machine.run(programs / "python", "-I", "probe.py", "imports", *modules))
+
+
+def energy_in(folder):
+    return json.loads((folder / "result.json").read_text())["energy_hartree"]
+
+
+@pytest.mark.parametrize("role", ROLES)
+def test_every_command_loads_in_a_new_interpreter(machine, role):
+    """Commands of the same module import the same, so they share one."""
+    program = ROLES[role].program
+    for module, lines in commands_by_module(role).items():
+        programs = from_wheels(machine) if module.startswith("keyquorum_local") else alone(machine, role)
+        shown = machine.run(programs / "python", "-I", "probe.py", "commands", program, *lines)
+        assert [line for line in lines if f"Usage: {program} {line}" not in shown] == []
+
+
+@pytest.mark.parametrize("role", ROLES)
+def test_a_role_has_all_that_it_can_import_and_little_more(machine, role):
+    programs = alone(machine, role)
+    assert len([*programs.parent.glob("lib/*/site-packages/*.dist-info")]) <= ROLES[role].most_distributions
+    for package, modules in lacking(machine, programs, ROLES[role].package).items():
+        assert [module for module in modules if not module.startswith(OPTIONAL.get(package, ()))] == [], package
+
+
+def test_the_webhook_checks_a_manifest(machine):
+    command = alone(machine, "deploy/kubernetes") / "keyquorum-admission"
+    kubernetes = ROOT / "deploy/kubernetes"
+    settings = yaml.safe_load((kubernetes / "manifests/20-configuration.yaml").read_text())["data"]["admission.toml"]
+    (machine.home / "admission.toml").write_text(settings)
+    (machine.home / "job.yaml").write_text((kubernetes / "examples/job.yaml").read_text())
+    assert "runtimeClassName" in machine.run(command, "check", "--config", "admission.toml", "--show", "job.yaml")
+
+
+@pytest.mark.parametrize("installed", [from_wheels, from_git])
+def test_a_trial_gives_the_energy(machine, installed):
+    out = machine.home / f"trial-{installed.__name__}"
+    machine.run(installed(machine) / "keyquorum", "job", "try", "h2_vqe", "--out", out)
+    assert energy_in(out) == ENERGY
+
+
+@pytest.fixture
+def owner(machine):
+    """The variables for a cluster in which each server has only its own role."""
+    programs = from_wheels(machine)
+    for role in SERVERS:
+        script = programs / ROLES[role].program
+        script.unlink()
+        script.symlink_to(alone(machine, role) / script.name)
+    with machine.start(programs / "keyquorum", "up", "--dir", "cluster", "--json") as up:
         try:
-            importlib.import_module(module.name)
-        except ModuleNotFoundError as error:
-            print(error.name)
-"""
+            ready = json.loads(up.stdout.readline())
+            assert ready.get("ready"), ready
+            for pid in ready["processes"].values():
+                assert Path(f"/proc/{pid}/cmdline").read_text().startswith(f"{machine.home}/only-")
+            passphrase = Path(ready["passphrase_file"]).read_text()
+            yield {"KEYQUORUM_PROFILE": ready["profile"], "KEYQUORUM_PASSPHRASE": passphrase}
+        finally:
+            up.terminate()
 
 
-def run(*command: str | Path, environment: Mapping[str, str] = ENVIRONMENT, cwd: Path | None = None) -> str:
-    done = subprocess.run(command, env=environment, cwd=cwd, capture_output=True, text=True, timeout=240, check=False)
-    assert done.returncode == 0, (command, done.stdout[-2000:], done.stderr[-2000:])
-    return done.stdout
+def test_roles_that_are_installed_alone_do_the_main_work(machine, owner):
+    def keyquorum(line, programs=None):
+        return machine.run((programs or alone(machine, "client")) / "keyquorum", *line.split(), **owner)
+
+    assert json.loads(keyquorum("key create demo --json"))["absent"] == []
+    for out, programs in (("by-wheel", alone(machine, "client")), ("by-git", from_git(machine))):
+        keyquorum(f"job submit h2_vqe --key demo --region eu --wait --out {out}", programs)
+        assert energy_in(machine.home / out) == ENERGY
+    assert keyquorum("job list").count("completed") == 2
+    keyquorum("data encrypt h2_vqe/main.py main.kqd --key demo --classification research")
+    keyquorum("key rotate demo")
+    keyquorum("data decrypt main.kqd decrypted")
+    assert (machine.home / "decrypted").read_bytes() == (machine.home / "h2_vqe/main.py").read_bytes()
+    assert json.loads(keyquorum("cluster status --json"))["healthy"]
+    keyquorum("ledger verify")
 
 
-def pip(*arguments: str | Path) -> None:
-    run(sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", *arguments, cwd=ROOT)
+@pytest.fixture
+def lowest(machine):
+    if sys.version_info >= (3, 12):
+        pytest.skip("the lowest versions have wheels only for the lowest Python")
+    wheel = f"keyquorum[local,admission] @ {machine.wheel_from_git.as_uri()}"
+    return machine.environment("lowest", ["scripts/lowest.lock"], [wheel])
 
 
-def environment_of(folder: Path, *roles: str) -> Path:
-    """Makes an environment with the locked packages of these roles, and returns its Python. uv is faster than pip."""
-    uv = [sys.executable, "-m", "uv", "--quiet"]
-    run(*uv, "venv", folder)
-    locks = [argument for role in roles for argument in ("-r", ROOT / role / "requirements.lock")]
-    run(*uv, "pip", "install", "--python", folder / "bin" / "python", "--require-hashes", *locks)
-    return folder / "bin" / "python"
+def test_the_demo_runs_with_the_lowest_versions(machine, lowest):
+    assert json.loads(machine.run(lowest / "keyquorum", "demo", "--json"))["result"]["energy_hartree"] == ENERGY
 
 
-def install(role: str, wheels: Path, folder: Path) -> Path:
-    """Returns the command of the role, which is alone in a new environment."""
-    package, command, most = ROLES[role]
-    python = environment_of(folder, role)
-    names = [
-        package,
-        "keyquorum_core",
-        *(["keyquorum_protos", "keyquorum_runtime"] if role != "deploy/kubernetes" else []),
+def test_all_commands_and_extras_load_with_the_lowest_versions(machine, lowest):
+    packages = [role.package for role in ROLES.values()]
+    assert lacking(machine, lowest, "keyquorum_local", *packages) == {}
+    machine.run(lowest / "python", "-Ic", "import pynvml")  # the worker loads it by name
+    for name, role in ROLES.items():
+        lines = [line for lines in commands_by_module(name).values() for line in lines]
+        machine.run(lowest / "python", "-I", "probe.py", "commands", role.program, *lines)
+
+
+def test_the_reasons_for_the_lowest_versions_hold(lowest):
+    """The demo does not notice these."""
+    tests = [
+        "listeners/test_wire_tls.py::test_g4_the_tls_key_exchange_is_post_quantum",
+        "listeners/test_admission_server.py::test_old_tls_is_refused",
+        "coordinator/test_coordinator_postgresql.py::test_a_server_that_says_nothing_delays_only_those_who_ask_it",
     ]
-    files = [next(wheels.glob(f"{name}-*.whl")) for name in names]
-    run(sys.executable, "-m", "uv", "--quiet", "pip", "install", "--python", python, "--no-deps", "--no-index", *files)
-    run(sys.executable, "-m", "uv", "--quiet", "pip", "check", "--python", python)
-    site = next((folder / "lib").glob("python*/site-packages"))
-    assert len([*site.glob("*.dist-info")]) <= most
-    missing = run(python, "-c", IMPORT_ALL, site / package, package).split()
-    of_the_gateway = {"prometheus_client", "structlog", "tomlkit"} if role == "client" else set()
-    assert {each.partition(".")[0] for each in missing} <= OPTIONAL | of_the_gateway
-    return folder / "bin" / command
-
-
-def install_from_git(folder: Path) -> Path:
-    """``pip install "keyquorum[custodian] @ git+URL"``, with the packages of others from the lock files."""
-    python = environment_of(folder, "client", "custodian")
-    pip("wheel", "--no-deps", "--no-build-isolation", "-w", folder, f"git+file://{ROOT}")
-    wheel = next(folder.glob("keyquorum-*.whl"))
-    pip("--python", python, "install", "--no-index", f"keyquorum[custodian] @ {wheel.as_uri()}")
-    return folder / "bin"
-
-
-@pytest.mark.timeout(600)
-def test_roles_that_are_installed_alone_run_a_job(tmp_path: Path) -> None:
-    wheels = tmp_path / "dist"
-    pip(
-        "wheel",
-        "--no-deps",
-        "--no-build-isolation",
-        "-w",
-        wheels,
-        "./core",
-        "./protos",
-        "./runtime",
-        *(f"./{each}" for each in ROLES),
-    )
-    commands = {role: install(role, wheels, tmp_path / role.replace("/", "-")) for role in ROLES}
-    both = install_from_git(tmp_path / "git")
-    assert "Usage" in run(commands["deploy/kubernetes"], "--help")
-
-    custodians = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"))
-    cluster = Cluster(lay_out(tmp_path / "cluster", custodians=custodians, quorum={"at_least": 2}))
-    for process in cluster.processes:
-        process.environment.pop("PYTHONPATH", None)
-        process.command[0] = str(commands["custodian"])
-    cluster.custodians["is-1"].command[0] = str(both / "keyquorum-custodian")
-    cluster.coordinator.command[0] = str(commands["coordinator"])
-    cluster.worker.command[0] = str(commands["gpu_worker"])
-    write_job(tmp_path / "job")
-    with cluster:
-        layout = cluster.layout
-        owner = {**ENVIRONMENT, "KEYQUORUM_PROFILE": str(layout.profile)}
-        owner["KEYQUORUM_PASSPHRASE"] = layout.owner_passphrase.read_text()
-        made = json.loads(run(commands["client"], "key", "create", "demo", "--json", environment=owner))
-        assert made["absent"] == [], made
-        job = ("job", "submit", tmp_path / "job", "--key", "demo", "--region", REGION, "--wait")
-        run(both / "keyquorum", *job, "--out", tmp_path / "result", environment=owner)
-    assert (tmp_path / "result" / "out.txt").read_text() == "done"
+    [packages] = lowest.parent.glob("lib/*/site-packages")
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-W", "ignore::DeprecationWarning"]
+    command += [f"tests/integration/{test}" for test in tests]
+    assert subprocess.call(command, cwd=ROOT, env={**os.environ, "PYTHONPATH": str(packages)}) == 0
