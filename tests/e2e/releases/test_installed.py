@@ -168,6 +168,14 @@ def test_roles_that_are_installed_alone_do_the_main_work(machine, owner):
     assert (machine.home / "decrypted").read_bytes() == (machine.home / "h2_vqe/main.py").read_bytes()
     assert json.loads(keyquorum("cluster status --json"))["healthy"]
     keyquorum("ledger verify")
+    for role, line in (
+        ("custodian", "init --dir ch-9 --id ch-9 --jurisdiction CH --cluster demo --listen 127.0.0.1:7444"),
+        ("custodian", "status --dir cluster/custodians/ch-1"),
+        ("coordinator", "init --dir main --cluster demo --listen 127.0.0.1:7443 --ledger-listen 127.0.0.1:7480"),
+        ("coordinator", "status --dir cluster/coordinator"),
+        ("gpu_worker", "attest --dir cluster/worker"),
+    ):
+        assert json.loads(machine.run(alone(machine, role) / ROLES[role].program, *line.split(), "--json", **owner))
 
 
 @pytest.fixture
@@ -182,12 +190,12 @@ def test_the_demo_runs_with_the_lowest_versions(machine, lowest):
     assert json.loads(machine.run(lowest / "keyquorum", "demo", "--json"))["result"]["energy_hartree"] == ENERGY
 
 
-def test_all_commands_and_extras_load_with_the_lowest_versions(machine, lowest):
+def test_all_modules_and_extras_load_with_the_lowest_versions(machine, lowest):
     packages = [role.package for role in ROLES.values()]
     assert lacking(machine, lowest, "keyquorum_local", *packages) == {}
     machine.run(lowest / "python", "-Ic", "import pynvml")  # the worker loads it by name
     for name, role in ROLES.items():
-        lines = [line for lines in commands_by_module(name).values() for line in lines]
+        lines = [lines[-1] for lines in commands_by_module(name).values()]
         machine.run(lowest / "python", "-I", "probe.py", "commands", role.program, *lines)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
@@ -220,6 +221,8 @@ async def test_g4_the_tls_key_exchange_is_post_quantum(node: Running) -> None:
     proxy = await asyncio.start_server(relay, "127.0.0.1", 0)
     address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
     assert await call(Running(address).channel(PINNED)) == "main"
+    await asyncio.sleep(0)
+    gc.collect()  # grpcio 1.83 keeps the connection of a closed channel until its calls are collected
     await asyncio.wait_for(done.wait(), 10)
     proxy.close()
     assert selected_group(bytes(recorded)) == X25519MLKEM768

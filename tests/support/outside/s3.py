@@ -59,6 +59,9 @@ class _Handler(BaseHTTPRequestHandler):
         elif self.command == "PUT":
             objects[key] = body
             self._answer(200, ETag='"1"')
+        elif self.command == "DELETE":
+            objects.pop(key, None)
+            self._answer(204)
         elif self.command == "POST":
             keys = re.findall(rb"<Key>(.*?)</Key>", body)
             for each in keys:
