@@ -14,6 +14,7 @@ import errno
 import os
 import re
 import stat
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -68,6 +69,8 @@ def replace_root(view: View, *, hide_sockets: bool) -> bool:
     sources = {**{path: path for path in (*machine, *filtered)}, **view.readable, **view.writable}
     handles = {target: _handle(source) for target, source in sorted(sources.items())}
     _mount_root(view, handles, links)
+    if sys.version_info >= (3, 15) and not view.image:
+        _make_import_folders()
     hidden = True
     for target, handle in handles.items():
         if inside(target, PRIVATE) and not os.path.lexists(_ROOT + target):
@@ -132,6 +135,13 @@ def _mount_root(view: View, handles: Mapping[str, int], links: Mapping[str, str]
     for path in PRIVATE:
         kernel.mount_tmpfs(_ROOT + path, mode=0o1777, size=view.private_bytes)
     kernel.mount_terminals(_ROOT + TERMINALS)
+
+
+def _make_import_folders() -> None:
+    """Empty folders in place of editable packages. Python would report each missing one in the job's log."""
+    for path in sys.path:
+        if os.path.isdir(path) and os.path.realpath(path) == path:  # a link could lead out of the new root
+            os.makedirs(_ROOT + path, exist_ok=True)
 
 
 def _mount_without_sockets(handle: int, target: str) -> bool:
