@@ -5,8 +5,9 @@ BIN := $(VENV)/bin
 MEMBERS := core protos runtime custodian coordinator client gpu_worker deploy/local deploy/kubernetes
 ROLE_LOCKS := $(addsuffix /requirements.lock,client coordinator custodian gpu_worker)
 INSTALL := $(BIN)/python scripts/install_locked.py
-# Some packages ship files that are not meant to compile. pip ignores these too.
-COMPILE := $(BIN)/python -W ignore -m compileall -qq -j 0 -x /tests/ $(VENV)/lib $(MEMBERS) || true
+# Python may be forbidden to keep bytecode later. As with pip, a file that does not compile is no error.
+RARELY_IMPORTED := /(tests|testing|f2py|pygments/lexers|dialects/(mssql|mysql|oracle))/
+COMPILE := $(BIN)/python -W ignore -m compileall -qq -j 0 -x '$(RARELY_IMPORTED)' $(VENV)/lib $(MEMBERS) || true
 
 # The environment grows in three steps: to build wheels, to run the roles, and to develop.
 TO_BUILD := $(VENV)/.to-build
