@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.operators.roster import open_roster, parse_operators
+from keyquorum_core.operators.roster import open_roster, parse_operators, peek_roster
 from keyquorum_gpu_worker.config import CONFIG_NAME
 from keyquorum_gpu_worker.guest.scratch_disk import SCRATCH
 from keyquorum_gpu_worker.guest.volume import FILES, Volume
@@ -44,10 +44,12 @@ def make_folder(folder: Path, measured: Path, volume: Volume, now: int, scratch_
             f"this image does not have the role {role}",
             next_step=f"Bind an image with --role {role}, or change --service of the volume.",
         )
+    # The volume keeps its first roster. If that has ended, the worker fetches the next one before it takes any work.
+    envelope = volume.files[FILES["roster"]]
     roster = open_roster(
-        volume.files[FILES["roster"]],
+        envelope,
         *parse_operators((measured / OPERATORS).read_bytes()),
-        now,
+        min(now, peek_roster(envelope).expires_at - 1),
         minimum_version=settings.pop("minimum_roster"),
         cluster=settings["cluster"],
     )

@@ -19,6 +19,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_gpu_worker.config import load_config, load_roster
+from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.guest.folder import make_folder, needs_scratch_disk
 from keyquorum_gpu_worker.guest.volume import FIRST_BYTES, Volume
 from tests.support.client_world import CLUSTER, the_world
@@ -139,6 +140,14 @@ def test_a_roster_of_another_operator_is_refused(worker):
 def test_the_host_cannot_go_back(worker, how, why):
     with pytest.raises(RefusedError, match=why):
         start(worker, **how)
+
+
+def test_a_guest_starts_with_an_ended_roster_which_serves_no_job(worker):
+    days = 4000
+    rosters = RosterInUse(load_config(start(worker, days=days)), lambda: time.time() + days * 86400)
+    with pytest.raises(RefusedError) as refused:
+        rosters.refresh()
+    assert refused.value.reason == "EXPIRED"
 
 
 @pytest.mark.parametrize("case", ["later", "a pilot cluster's", "without a cluster id"])
