@@ -14,6 +14,7 @@ from deploy.guest.demo import demonstrate
 from deploy.guest.emulator import require_programs
 from deploy.guest.nvidia import PINNED_SHA256, PINNED_VERSION, Installer
 from keyquorum_runtime.disk.atomic import replace_file
+from keyquorum_runtime.terminal.command_tree import PlainCommand
 from keyquorum_runtime.terminal.refusals import refusals
 
 app = typer.Typer(
@@ -29,7 +30,7 @@ _PLAIN, _NVIDIA, _CACHE = Path("build/guest"), Path("build/guest-nvidia"), Path(
 _STARTED = time.monotonic()
 
 
-@app.command()
+@app.command(cls=PlainCommand)
 def build(
     nvidia: Annotated[bool, typer.Option("--nvidia", help="Include NVIDIA's driver.")] = False,
     driver: Annotated[
@@ -51,7 +52,7 @@ def build(
     _show(out)
 
 
-@app.command()
+@app.command(cls=PlainCommand)
 def bind(
     worker: Worker,
     out: Annotated[Path, typer.Option(help="Folder for the cluster's image.")],
@@ -87,7 +88,7 @@ def bind(
     print(f"roles: {', '.join(sorted(set(roles)))}")
 
 
-@app.command()
+@app.command(cls=PlainCommand)
 def volume(
     worker: Worker,
     out: Annotated[Path, typer.Option(help="The disk file to write. It contains the worker's TLS key.")],
@@ -102,14 +103,14 @@ def volume(
     replace_file(out, data, mode=0o600)
 
 
-@app.command()
+@app.command(cls=PlainCommand)
 def demo(mirror: Mirror = "") -> None:
     """Build the image, and let it run a job under QEMU. Then change one byte."""
     require_programs()
     demonstrate(lambda: build(mirror=mirror), _PLAIN, _step)
 
 
-@app.command()
+@app.command(cls=PlainCommand)
 def pin(
     mirror: Mirror = "",
     security: Annotated[bool, typer.Option(help="Include security updates since the last point release.")] = True,

@@ -24,16 +24,28 @@ def _extras(role: str) -> dict[str, str]:
     return found
 
 
+def _last(option: str, values: list[object]) -> object:
+    if len(values) > 1:
+        warning = f"{option} takes one value, but was given {len(values)} times. Only the last counts."
+        print(f"warning: {warning}", file=sys.stderr)
+    return values[-1]
+
+
 def _arguments() -> argparse.Namespace:
     extras = sorted({name for role in ROLES for name in _extras(role)})
     parser = argparse.ArgumentParser(prog="python -m deploy.images", description=__doc__)
     parser.add_argument("--role", action="append", choices=list(ROLES), help="default: all")
-    parser.add_argument("--base", help="an image with Python 3.11 or newer, glibc and sh; default: make one")
-    parser.add_argument("--suite", default="bookworm", help="the Debian release for the base")
+    parser.add_argument(
+        "--base", action="append", help="an image with Python 3.11 or newer, glibc and sh; default: make one"
+    )
+    parser.add_argument("--suite", action="append", help="the Debian release for the base")
     parser.add_argument("--mirror", action="append", default=[], help="a Debian mirror or snapshot for the base")
     parser.add_argument("--extra", action="append", default=[], choices=extras, help="for the roles that have it")
-    parser.add_argument("--out", type=Path, default=Path("dist/images"))
+    parser.add_argument("--out", action="append", type=Path)
     given = parser.parse_args()
+    given.base = _last("--base", given.base or [None])
+    given.suite = _last("--suite", given.suite or ["bookworm"])
+    given.out = _last("--out", given.out or [Path("dist/images")])
     missing = [name for name in ("buildah", *([] if given.base else ["mmdebstrap"])) if not shutil.which(name)]
     if missing:
         parser.error(f"programs are missing. Install them: apt-get install {' '.join(missing)}")

@@ -17,6 +17,8 @@ import keyquorum_admission.cli
 import keyquorum_coordinator.cli
 import keyquorum_custodian.cli
 import keyquorum_gpu_worker.cli
+from deploy.guest.__main__ import app as guest_app
+from deploy.images.__main__ import _arguments as image_arguments
 from keyquorum.cli.table import PROGRAM
 
 APPS = {
@@ -150,6 +152,16 @@ def test_no_option_loses_a_value_silently(program, capsys):
             assert option.multiple or "commas" not in (option.help or ""), (words, option.opts)
             tried += 1
     assert tried
+
+
+def test_the_builders_of_images_warn_of_a_repeated_option(monkeypatch, capsys):
+    twice = ["--out", "first", "--out", "second"]
+    typer.main.get_command(guest_app).commands["build"].make_context("build", list(twice))
+    monkeypatch.setattr("sys.argv", ["images", *twice])
+    monkeypatch.setattr("shutil.which", str)
+    given = image_arguments()
+    assert (given.out.name, given.suite, given.base) == ("second", "bookworm", None)
+    assert capsys.readouterr().err.count("warning: --out takes one value") == 2
 
 
 def test_a_plain_line_with_a_repeated_option_warns_without_its_values(tmp_path, capsys):
