@@ -40,7 +40,9 @@ async def test_a_job_waits_for_its_start_and_holds_up_no_other(running, owner, a
     assert await dispatcher.claim("w2", None, 0) is None
     assert (await waits_for(alice, later)).startswith("its start at ")
     assert (await refusal(claim(running.caller("worker", "w3"), later))).reason is Reason.NOT_YET_VALID
-    dispatcher._clock = lambda: start + 30
+    for now in (start - 60, start + 30):  # the alert for waiting jobs reads these ages
+        dispatcher._clock = lambda now=now: now
+        assert [age for ages in (await dispatcher.backlog()).values() for age in ages] == [0]
     assert (await dispatcher.claim("w2", None, 5)).job_id == later
 
 

@@ -122,6 +122,8 @@ def submit(
         if array is not None:
             with bars() as report:
                 members = client.submit_array(folder, ",".join(array), progress=report, **options)
+            if (wait or out is not None) and not as_json:
+                _explain_delay(client, next(iter(members.values())).id, timeout)
             _show_array(client, members, wait or out is not None, out, timeout, as_json)
             return
         with bars() as report:

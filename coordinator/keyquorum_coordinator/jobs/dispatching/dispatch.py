@@ -345,12 +345,12 @@ class Dispatcher:
         return {job.job_id: outlook.of(job.job_id, Needs.of(facts_of(job).manifest)).text for job in ready}
 
     async def backlog(self) -> dict[Wait, list[float]]:
-        """For how many seconds each ready job has waited, by what it waits for."""
+        """For how many seconds each ready job has waited, by what it waits for. A later start is no delay."""
         ready, now = await self._queue.everything(), self._clock()
         outlook = _WaitReasons(self.workers.live(), self._held_up, now)
         out: dict[Wait, list[float]] = {kind: [] for kind in Wait}
         for count, job in enumerate(ready):
-            out[outlook.of(job.job_id, job.needs).kind].append(now - job.ready_at)
+            out[outlook.of(job.job_id, job.needs).kind].append(max(0, now - max(job.ready_at, job.needs.start)))
             if count % 256 == 0:
                 await asyncio.sleep(0)  # releases go on meanwhile
         return out
