@@ -192,7 +192,7 @@ def test_the_demo_runs_with_the_lowest_versions(machine, lowest):
 
 def test_all_modules_and_extras_load_with_the_lowest_versions(machine, lowest):
     packages = [role.package for role in ROLES.values()]
-    assert lacking(machine, lowest, "keyquorum_local", *packages) == {}
+    assert lacking(machine, lowest, "keyquorum_local", *packages).keys() == {"cupy"}  # the example can use it
     machine.run(lowest / "python", "-Ic", "import pynvml")  # the worker loads it by name
     for name, role in ROLES.items():
         lines = [lines[-1] for lines in commands_by_module(name).values()]
