@@ -217,7 +217,13 @@ class Completion:
                     next_step="Run `keyquorum cluster apply` again. Until then, it can still come into force if the"
                     " coordinator withholds its predecessor.",
                 )
-        status = as_operator(self._inbox.profile, status_now)
+        try:
+            status = as_operator(self._inbox.profile, status_now)
+        except RefusedError as error:
+            # Until it restarts with the first roster that has an oldest release, a coordinator asks for no statements.
+            if error.reason is Reason.ROSTER and newest.roster.cluster_id == newest.digest:
+                return error.message
+            raise
         if late := _late(status, newest.roster):
             waits = [f"not serving with this roster yet: {', '.join(late)}"]
         elif undecided:
