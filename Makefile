@@ -65,6 +65,12 @@ test-interop: $(STAMP)
 test-fast: $(STAMP)
 	PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -n 2 --dist loadfile $$(cat tests/fast.txt)
 
+# Random histories of a whole cluster, with virtual time (docs/simulation.md).
+.PHONY: simulate
+simulate: $(STAMP)
+	@$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED)) $(if $(RUNS),--runs $(RUNS)) \
+		$(if $(STORY),--story '$(STORY)') $(OPTIONS)
+
 # Removes each security check in turn, and fails if no test notices. MUTANTS picks source files or folders.
 .PHONY: mutants
 mutants: $(STAMP)

@@ -233,7 +233,7 @@ class Liar(grpc.GenericRpcHandler):
         if lie is Lie.OLDER:
             context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
         elif lie is Lie.DROP:
-            yield _agreeable(self._rpcs[rpc], first)
+            yield agreeable(self._rpcs[rpc], first)
         elif lie is Lie.ERROR:
             list(self._pass_on(rpc, sent, context))
             # Clients forgive this error most often.
@@ -314,7 +314,7 @@ def _without(custodian: str, event: AnswerEvent) -> AnswerEvent:
     return event
 
 
-def _agreeable(method: MethodDescriptor, first: bytes) -> bytes:
+def agreeable(method: MethodDescriptor, first: bytes) -> bytes:
     """An answer that says yes to every question, and repeats the members of the request that it has too."""
     request, answer = GetMessageClass(method.input_type).FromString(first), GetMessageClass(method.output_type)()
     for field in method.output_type.fields:

@@ -1,0 +1,195 @@
+"""The steps that harm the cluster, and ``heal``, which ends all faults and then does what the manual says."""
+
+from functools import partial
+from pathlib import Path
+
+from tests.simulation.kernel import clock
+from tests.simulation.lies import LIES
+from tests.simulation.model import DataSet, Grant, Invariant, Job, Key, Secret, Service, Thing, ViolationError
+from tests.simulation.operations import LATER
+from tests.simulation.stories import COORDINATOR, OPERATOR, OWNERS, step
+
+_CLOCK_ERRORS = {"+8h": 8 * 3600, "+1m": 60, "-1m": -60, "-8h": -8 * 3600}
+_RECOVERY_SECONDS = 180
+
+
+def _harm(history, fault, node):
+    history.faults.add((fault, node))
+    history.all_faults.add((fault, node))
+    return history.cluster.machines[node]
+
+
+@step("network", 0.5, seconds=("0.1", "2"))
+def delay(history, node, seconds):
+    _harm(history, "delay", node).delay = float(seconds)
+
+
+@step("network", 0.5)
+def lose_messages(history, node):
+    _harm(history, "loss", node).loss = 0.1
+
+
+@step("network", 0.5)
+def cut_off(history, node):
+    _harm(history, "partition", node).is_cut_off = True
+
+
+@step("crashes", 0.5)
+def kill(history, node):
+    _harm(history, "down", node)
+    history.cluster.kill(node)
+
+
+@step("crashes", commits=("1", "2", "3", "4", "6", "9", "14"))
+def crash_after(history, node, commits):
+    _harm(history, "down", node).commits_left = int(commits)
+
+
+@step("crashes", 1.5)
+def restart(history):
+    for node in history.cluster.nodes:
+        history.cluster.start(node)
+
+
+@step("disks", 0.5)
+def fill_disk(history, node):
+    _harm(history, "full disk", node).is_full = True
+
+
+@step("clocks", 0.5, error=tuple(_CLOCK_ERRORS))
+def set_clock(history, node, error):
+    _harm(history, "clock ahead" if error == "+8h" else "clock", node).clock_error = _CLOCK_ERRORS[error]
+
+
+@step("always", 0.5, seconds=("1", "5"))
+def wait(history, seconds):
+    clock.run(float(seconds))
+
+
+@step("clocks", 0.2)
+def suspend(history):
+    """All machines stand still, until the jobs for later are due."""
+    history.faults.add(("suspension", ""))
+    clock.now += LATER + 60
+
+
+@step("lies", 2, kind=tuple(LIES), call=("1", "1", "2", "2", "3", "4", "5"))
+def lie(history, kind, call):
+    history.liar.plan(LIES[kind], int(call))
+
+
+@step("coordinator's backups")
+def back_up_coordinator(history):
+    history.cluster.back_up_coordinator()
+    history.backed_up_at = clock.now
+
+
+@step("coordinator's backups", 0.7)
+def restore_coordinator(history):
+    if history.backed_up_at is None:
+        return
+    heal(history)  # an old backup is safe only if the custodians answer
+    _harm(history, "restored", COORDINATOR)
+    history.cluster.restore_coordinator()
+    for thing in history.model.all(Thing):
+        thing.is_rolled_back |= thing.changed_at > history.backed_up_at
+
+
+@step("lost custodians", 0.4)
+def back_up_custodians(history):
+    for name in filter(history.cluster.is_running, history.cluster.custodians):
+        if history.procedure(partial(history.cluster.back_up_custodian, name)).ok:
+            history.backups[name] = None if history.faults else _epochs(history)
+
+
+def _epochs(history):
+    return {key.name: key.newest for key in history.model.all(Key)}
+
+
+@step("lost custodians", 0.15)
+def lose(history, custodian):
+    heal(history)  # another one may have missed an epoch
+    _destroy(history, [custodian])
+
+
+@step("lost custodians", 0.1)
+def lose_quorum(history):
+    """Does nothing unless their backups have every epoch."""
+    heal(history)
+    lost = history.cluster.custodians[: history.cluster.quorum]
+    if all(history.backups.get(name) == _epochs(history) for name in lost):
+        _destroy(history, lost)
+
+
+def _destroy(history, custodians):
+    for name in custodians:
+        _harm(history, "lost", name)
+        history.cluster.destroy(name)
+
+
+@step("always", 2)
+def heal(history):
+    if not history.faults:
+        return
+    cluster = history.cluster
+    history.liar.plan(None)
+    for machine in cluster.machines.values():
+        machine.mend()
+    lost = [name for name in cluster.custodians if not Path(name).exists()]
+    for name in cluster.custodians:
+        if ("clock ahead", name) in history.faults and name not in lost:
+            cluster.forget_time(name)
+    restart(history)
+    if lost:
+        clock.run(5)
+        outcome = history.procedure(partial(cluster.bring_back, lost))
+        if not outcome.ok:
+            raise ViolationError(Invariant.RECOVERS, f"{', '.join(lost)} did not come back: {outcome.error}")
+        history.backups = dict.fromkeys(history.backups)  # the keys have new epochs
+    _wait_until_serving(history)
+    history.faults.clear()
+
+
+def _wait_until_serving(history):
+    began = clock.now
+    while True:
+        clock.run(2 + (clock.now - began) / 3)
+        restart(history)
+        outcome = history.call(OPERATOR, _problems)
+        if outcome.ok and not outcome.value:
+            return
+        if clock.now > began + _RECOVERY_SECONDS:
+            raise ViolationError(Invariant.RECOVERS, f"the status says: {outcome.error or outcome.value}")
+
+
+def _problems(client):
+    status = client.status()
+    keys = client.keys()
+    problems = [
+        f"{each.custodian} does not serve" for each in status.custodians if not each.serving or each.circuit == "open"
+    ]
+    problems += [f"{key.key_id} is stale at {key.stale}" for key in keys if key.stale]
+    return problems + [f"a ceremony is at {each.step}" for each in status.ceremonies if not each.waiting]
+
+
+def audit(history):
+    """Ends each story: heals the cluster, and tries every thing and every right."""
+    model = history.model
+    history.liar.plan(None)
+    history.take("heal")
+    if any(job.not_before > clock.now for job in model.all(Job)):
+        for line in ("suspend", "heal", "wait 5"):
+            history.take(line)
+    lines = [f"show_key {key.name}" for key in model.all(Key)]
+    for name, kind in (("decrypt", Secret), ("pull", DataSet)):
+        for thing in model.all(kind):
+            people = thing.owner, *model.teams[thing.owner], *model.transfers.get(thing.owner, ())[:1]
+            lines += [f"{name} {person} {thing.name}" for person in people]
+    for grant in model.all(Grant):
+        lines += [f"{name} {grant.grantee} {grant.data.name}" for name in ("pull", "open_copy")]
+    lines += [f"lease {service.name}" for service in model.all(Service)]
+    lines += [f"result {job.name}" for job in model.all(Job)]
+    owner = max(OWNERS, key=model.stands)
+    for line in dict.fromkeys([*lines, "rotate k0", f"push {owner} k0 last", f"compute {owner} last"]):
+        history.take(line)
+    history.shares.compare_with_ledger()

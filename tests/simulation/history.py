@@ -1,0 +1,169 @@
+"""Takes the steps of one story, and compares each outcome with the model."""
+
+import os
+from collections import Counter
+from dataclasses import dataclass
+from functools import partial
+
+import keyquorum
+from tests.simulation import known, network
+from tests.simulation.cluster import Cluster, CommandError
+from tests.simulation.kernel import Process, Thread, clock
+from tests.simulation.lies import Liar
+from tests.simulation.model import NO, YES, Invariant, ViolationError
+from tests.simulation.programs import PASSPHRASE
+from tests.simulation.shares import Shares
+from tests.simulation.stories import PREFIXES, STEPS
+
+_PATIENCE = 8
+"""During faults, a person interrupts an operation after so many seconds."""
+_CALM_PATIENCE = 90
+
+
+@dataclass
+class Outcome:
+    value: object = None
+    error: str = ""
+    was_lied_to: bool = False
+
+    @property
+    def ok(self):
+        return not self.error
+
+    @property
+    def is_honest_ok(self):
+        """For what only the coordinator vouches for, such as that it has stored something."""
+        return self.ok and not self.was_lied_to
+
+
+@dataclass
+class Session:
+    """A person's running program."""
+
+    process: Process
+    client: keyquorum.Client | None = None
+
+
+class History:
+    def __init__(self, kind, model):
+        self.cluster = Cluster(kind)
+        self.model = model
+        self.liar = Liar()
+        self.shares = Shares(model)
+        self.faults = set()
+        """Pairs of fault and machine, since the cluster was last healed."""
+        self.all_faults = set()
+        self.backed_up_at = None
+        self.backups = {}
+        """For each custodian with a backup, the newest epoch of each key in it."""
+        self.declared_payroll = YES
+        self.lines = []
+        self.counts = Counter()
+        self.known_failures = {}
+        self._sessions = {}
+        self.last_client = None
+        self._step = ""
+        network.taps += [self.liar.record, self.shares.record]
+        network.impostors.append(self.liar.impostor)
+
+    def take(self, step):
+        """Raises :class:`ViolationError`, unless that is a known failure after which the story can go on."""
+        name, *words = step.split()
+        pairs = zip(STEPS[name].parameters, words, strict=True)
+        arguments = [self.model.things.get(word) if kind in PREFIXES else word for kind, word in pairs]
+        if any(argument is None for argument in arguments):
+            return
+        self._step = name
+        self.last_client = None
+        self.counts["steps"] += 1
+        self.lines.append(f"{clock.now:7.1f} s  {step}")
+        try:
+            STEPS[name](self, *arguments)
+        except ViolationError as violation:
+            self._judge(violation)
+        while self.shares.violations:
+            self._judge(self.shares.violations.pop(0))
+
+    def _judge(self, violation):
+        violation.known = known.name_of(violation, self)
+        if violation.known:
+            self.known_failures.setdefault(violation.known, str(violation))
+        if not violation.known or known.FAILURES[violation.known].ends_story:
+            raise violation
+
+    # -- acting
+
+    @property
+    def patience(self):
+        return _PATIENCE if self.faults else _CALM_PATIENCE
+
+    def call(self, person, function, *, team="", meanwhile=lambda: None):
+        """Calls ``function`` with the person's client, which stays connected until it is interrupted."""
+        team = "" if team == person else team
+
+        session = self._sessions.get((person, team))
+        if session is None or session.process.is_killed:
+            session = self._sessions[person, team] = Session(self.cluster.process(person))
+
+        def connected():
+            session.client = session.client or keyquorum.connect(f"{person}/profile.toml", passphrase=PASSPHRASE)
+            return function(session.client)
+
+        os.environ["KEYQUORUM_FOR"] = team
+        outcome = self.run(session.process, connected, meanwhile)
+        del os.environ["KEYQUORUM_FOR"]
+        self.last_client = session.client
+        return outcome
+
+    def disconnect(self):
+        for session in self._sessions.values():
+            session.process.kill()
+
+    def run(self, process, function, meanwhile=lambda: None):
+        thread = Thread(process, function)
+        end = clock.now + self.patience
+        while not clock.run(1, lambda: thread.is_over) and clock.now < end:
+            meanwhile()
+        if not thread.dead:
+            process.kill()
+            return self._note(error="interrupted")
+        if isinstance(thread.error, keyquorum.KeyquorumError):
+            return self._note(error=str(thread.error))
+        if thread.error is not None:
+            raise thread.error
+        return self._note(value=thread.result)
+
+    def command(self, machine, line):
+        return self.procedure(partial(self.cluster.run, machine, line))
+
+    def procedure(self, commands):
+        try:
+            return self._note(value=commands())
+        except CommandError as error:
+            return self._note(error=str(error) or "interrupted")
+
+    def _note(self, **result):
+        outcome = Outcome(**result, was_lied_to=self.liar.told > 0)
+        self.liar.plan(None)
+        self.counts["operations"] += 1
+        self.counts[f"{self._step} {'ok' if outcome.ok else 'failed'}"] += 1
+        self.lines[-1] += f" -> {outcome.error[:160] or 'ok'}"
+        return outcome
+
+    # -- judging
+
+    def must_work(self, outcome, is_allowed=YES, thing=None, invariant=Invariant.RECOVERS):
+        """Without faults, what is allowed succeeds."""
+        if is_allowed == YES and not (outcome.ok or outcome.was_lied_to or self.faults):
+            raise ViolationError(invariant, f"{self._step} failed: {outcome.error}", thing)
+
+    def check_opening(self, outcome, person, thing, is_allowed, is_stored=YES):
+        """Judges an attempt to get the content of ``thing``."""
+        if outcome.ok and is_allowed == NO:
+            invariant = Invariant.REVOKED if self.model.ever_had_right(person, thing) else Invariant.RIGHT
+            raise ViolationError(invariant, f"{person} opened {thing.name}")
+        if outcome.ok and outcome.value != thing.content:
+            raise ViolationError(Invariant.OPENS, f"{thing.name} had the content {outcome.value!r}")
+        if outcome.is_honest_ok and is_stored == NO:
+            raise ViolationError(Invariant.DONE, f"the removed {thing.name} is still there", thing)
+        self.must_work(outcome, min(is_allowed, is_stored), thing, Invariant.OPENS)

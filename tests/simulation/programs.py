@@ -1,0 +1,133 @@
+"""The main functions of the real roles. Only the jail, and what needs a real socket or process, is replaced."""
+
+import asyncio
+import os
+import time
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+
+import keyquorum.cli
+import keyquorum_coordinator.cli
+import keyquorum_custodian.cli
+import keyquorum_gpu_worker.cli
+from keyquorum.admin.inbox import custodians as inbox_calls
+from keyquorum_coordinator.board.hosting import host
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.policy import bundle as policy_bundle
+from keyquorum_core.policy.policies import load_policies
+from keyquorum_custodian.node import open_node
+from keyquorum_custodian.server import launch, serve
+from keyquorum_gpu_worker import job, worker
+from keyquorum_gpu_worker.agent.contents import open_bundle
+from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.attempt import execution
+from keyquorum_gpu_worker.config import load_config
+from keyquorum_gpu_worker.environment import provider
+from keyquorum_gpu_worker.environment.checks import Check
+from keyquorum_gpu_worker.jail import fuse, spare
+from keyquorum_gpu_worker.jail.runner import JobRun
+from keyquorum_runtime.joining import board
+from keyquorum_runtime.system import logs, process
+from tests.simulation import network
+
+PASSPHRASE = "only for the simulation"
+_COMMANDS = {
+    "keyquorum": keyquorum.cli.run,
+    "keyquorum-coordinator": keyquorum_coordinator.cli.app,
+    "keyquorum-custodian": keyquorum_custodian.cli.app,
+    "keyquorum-worker": keyquorum_gpu_worker.cli.app,
+}
+_PURE = ("_ed25519_verifies", "_ml_dsa_verifies")
+"""All nodes verify the same signatures, so they share the results."""
+_LAYERS = {"namespaces": True, "own_root": True, "other_user": True, "landlock": 1, "seccomp": True}
+
+
+def command(program, *arguments):
+    """Returns the exit status."""
+    os.environ.update(KEYQUORUM_PASSPHRASE=PASSPHRASE, KEYQUORUM_RECIPIENT_PASSPHRASE=PASSPHRASE)
+    inbox_calls._idle_loops.clear()  # they belong to an earlier process
+    try:
+        return _COMMANDS[program](list(arguments))
+    except SystemExit as end:
+        return end.code or 0
+
+
+def coordinator(folder):
+    asyncio.run(host(folder, lambda: None))
+
+
+def custodian(folder):
+    launch._mend_roster(folder)
+    asyncio.run(serve.serve(open_node(folder, PASSPHRASE), print))
+
+
+def gpu_worker(folder):
+    running = worker.Worker(replace(load_config(folder), scratch=Path("scratch").absolute()))
+    running.prepare()
+    asyncio.run(running.serve(lambda end: None))
+
+
+def agent(folder, service):
+    """Gets one lease for a service, and returns its secret."""
+
+    async def lease():
+        leasing = Leasing(load_config(folder), "web-1")
+        try:
+            bundle = await leasing.fetch(service)
+            parts, _ = await leasing.lease()
+            return bytes(open_bundle(bundle, parts.key(0), leasing.manifest, leasing.binding).secrets["TOKEN"].value)
+        finally:
+            await leasing.close("done")
+
+    return asyncio.run(lease())
+
+
+def _run_job(entrypoint, folder, resources, *, cancelled, confined, setup, **_):
+    """Each job returns its input, followed by its data set."""
+    confined(_LAYERS)
+    time.sleep(0.5)
+    if cancelled.is_set():
+        return JobRun("cancelled", -9, "the job was stopped", bytearray(), _LAYERS, 0.5)
+    inputs = folder.work / "input", *setup.mounts.values()
+    (folder.output / "echo").write_bytes(b"".join(Path(file).read_bytes() for file in inputs))
+    return JobRun("completed", 0, "", bytearray(), _LAYERS, 0.5)
+
+
+def _board_certificate(client):
+    server = network.servers.get(network.port_of(client.link.address))
+    if server is None:
+        raise UnavailableError(Reason.UNAVAILABLE, f"the board at {client.link.address} cannot be reached")
+    return server.tls.certificate
+
+
+@cache
+def _parsed_policies(files):
+    """Each start of each node parses the same texts."""
+    return load_policies(dict(files))
+
+
+def _nothing(*_):
+    return None
+
+
+def install():
+    for owner, name, replacement in (
+        (policy_bundle, "load_policies", lambda files: _parsed_policies(tuple(files.items()))),
+        *((PublicIdentity, name, cache(getattr(PublicIdentity, name))) for name in _PURE),
+        (process, "harden", _nothing),
+        (board.BoardClient, "_certificate", _board_certificate),
+        (provider, "check_jail", lambda _: (_LAYERS, [Check("data", True, "simulated")])),
+        (provider, "check_installers", lambda _, checks: checks),
+        (provider, "check_network", lambda *_: Check("nodes", False, "not simulated")),
+        (fuse, "works", _nothing),
+        (spare, "prepare", _nothing),
+        (spare, "prepare_copy", _nothing),
+        (job, "head_start_for", _nothing),
+        (execution, "choose_user", _nothing),
+        (execution, "run_job", _run_job),
+    ):
+        assert hasattr(owner, name), f"{owner} no longer has {name}"
+        setattr(owner, name, replacement)
+    logs.configure("info")

@@ -1,0 +1,109 @@
+"""Runs each story in a forked process, on a copy of a stopped cluster. So no story depends on an earlier one."""
+
+import gc
+import hashlib
+import os
+import pickle
+import shutil
+import signal
+import tempfile
+import traceback
+from collections import Counter
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from tests.simulation import faults, network, stories, system
+from tests.simulation.history import History
+from tests.simulation.kernel import clock
+from tests.simulation.model import Model, ViolationError
+
+IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+_CPU_SECONDS = 300
+
+
+@dataclass
+class Report:
+    failure: str = ""
+    """Empty if the story has passed, or has only known failures."""
+    known: dict = field(default_factory=dict)
+    lines: list = field(default_factory=list)
+    counts: Counter = field(default_factory=Counter)
+    trace: str = ""
+    """A digest of the time and the RPC of every message."""
+    outputs: str = ""
+
+
+def run(clusters, kind, steps, seed):
+    """``clusters`` is the folder with a stopped cluster of each kind. A missing one is set up first."""
+    saved = clusters / kind
+    if not saved.exists() and (report := _forked(_set_up, saved, kind, 0)).failure:
+        return report
+    return _forked(lambda history, _: _tell(history, steps), saved, kind, seed)
+
+
+def _set_up(history, saved):
+    cluster = history.cluster
+    is_upgraded = saved.name.endswith("upgraded")
+    cluster.set_up("0.1" if is_upgraded else "0.3")
+    for step in stories.read(stories.PROLOGUE):
+        history.take(step)
+    if is_upgraded:
+        cluster.raise_oldest_release()
+    history.disconnect()
+    history.take("encrypt alice k0 research s0")  # small secrets need an oldest release
+    clock.run(10)
+    for process in cluster.processes:
+        process.kill()
+    Path("model").write_bytes(pickle.dumps((history.model, clock.now)))
+    shutil.copytree(".", saved)
+
+
+def _tell(history, steps):
+    history.faults.add(("down", ""))
+    for step in ("heal", *steps):
+        history.take(step)
+    history.lines.append("The story has ended. Everything is tried once more.")
+    faults.audit(history)
+
+
+def _forked(work, saved, kind, seed):
+    with tempfile.TemporaryDirectory(prefix="keyquorum-story-", dir=IN_MEMORY) as folder:
+        report = Path(folder, "report")
+        if not (child := os.fork()):
+            try:
+                os.chdir(folder)
+                report.write_bytes(pickle.dumps(_in_child(work, saved, kind, seed)))
+            except Exception:
+                traceback.print_exc()
+            finally:
+                os._exit(0)
+        _, status = os.waitpid(child, 0)
+        if not report.exists():
+            return Report(f"the story's process ended with {os.waitstatus_to_exitcode(status)}")
+        return pickle.loads(report.read_bytes())  # noqa: S301 - the child wrote it
+
+
+def _in_child(work, saved, kind, seed):
+    signal.setitimer(signal.ITIMER_PROF, _CPU_SECONDS)
+    gc.disable()  # a collection would close generators at a moment that the seed does not choose
+    for name in ("HOME", "TMPDIR", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR"):
+        os.environ[name] = tempfile.tempdir = os.getcwd()
+    model = Model()
+    if saved.exists():
+        shutil.copytree(saved, ".", dirs_exist_ok=True)
+        model, clock.now = pickle.loads(Path("model").read_bytes())  # noqa: S301 - _set_up wrote it
+    system.seed((seed, saved.exists()))
+    network.chance.seed(seed)
+    trace = hashlib.sha256()
+    network.taps.append(lambda call, *_: trace.update(f"{clock.now:.3f} {call.method}".encode()))
+    history = History(kind, model)
+    failure = ""
+    try:
+        work(history, saved)
+    except ViolationError as violation:
+        failure = "" if violation.known else str(violation)
+    except Exception as error:
+        failure = f"{type(error).__name__}: an unexpected error\n{traceback.format_exc()}"
+    history.counts["shares"] = history.shares.count
+    outputs = "".join(f"-- {each.machine.name}\n{each.output.getvalue()}" for each in history.cluster.processes)
+    return Report(failure, history.known_failures, history.lines, history.counts, trace.hexdigest()[:12], outputs)

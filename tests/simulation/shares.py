@@ -1,0 +1,71 @@
+"""Reads the release streams, and so sees each share that a custodian sends, also if no one uses it."""
+
+import json
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+from keyquorum_protos.v1.coordinator_pb2 import WorkerReleaseRequest
+from keyquorum_protos.v1.custodian_pb2 import ReleaseAnswer, ReleaseRequest
+from tests.simulation.kernel import clock
+from tests.simulation.model import Invariant, Job, ViolationError
+from tests.simulation.stories import COORDINATOR
+
+
+class Shares:
+    def __init__(self, model):
+        self.violations = []
+        self.count = 0
+        self._model = model
+        self._requests = {}
+        self._asked_at = {}
+        self._leaves = {}
+
+    def record(self, call, is_answer, data):
+        if call.method == "/keyquorum.v1.Workers/Release" and not is_answer:
+            self._asked_at[WorkerReleaseRequest.FromString(data).job_id] = clock.now
+        if call.method != "/keyquorum.v1.Custodian/Release":
+            return
+        message = (ReleaseAnswer if is_answer else ReleaseRequest).FromString(data)
+        for part in message.group or [message]:
+            if not is_answer:
+                self._requests[call, part.request_id] = part.leaf_index, part.leaf
+            elif part.share.sealed:
+                self._check(part.custodian, part.share, *self._requests[call, part.request_id])
+
+    def _check(self, custodian, share, index, leaf):
+        self.count += 1
+        stated = json.loads(leaf or "{}")
+        if (stated.get("key_id"), stated.get("epoch")) != (share.key_id, share.epoch):
+            self._report(Invariant.RIGHT, f"{custodian} sent a share that its leaf does not name")
+        elif self._leaves.setdefault(index, leaf) != leaf:
+            self._report(Invariant.RIGHT, f"two releases have the leaf {index}")
+        elif stated["recipient"] == "worker":
+            for job in self._model.all(Job):
+                if job.id == stated["job_id"]:
+                    self._check_job(custodian, job)
+
+    def _check_job(self, custodian, job):
+        """A release that began before the job's end may still be answered."""
+        for how, ended_at in (("revoked", job.revoked_at), ("cancelled", job.cancelled_at)):
+            if ended_at is not None and self._asked_at[job.id] > ended_at:
+                self._report(Invariant.REVOKED, f"{custodian} sent a share for the {how} job {job.name}", job)
+
+    def _report(self, *details):
+        self.violations.append(ViolationError(*details))
+
+    def compare_with_ledger(self):
+        ledger = _stored_leaves()
+        if missing := [index for index, leaf in self._leaves.items() if ledger.get(index) != leaf]:
+            raise ViolationError(Invariant.RIGHT, f"the ledger lacks the releases {missing}")
+
+
+def _stored_leaves():
+    """From the database, and from the entry bundles of C2SP tlog-tiles."""
+    with closing(sqlite3.connect(Path(COORDINATOR, "ledger.db"))) as database:
+        leaves = dict(database.execute("SELECT number, leaf FROM ledger_leaves"))
+    for bundle in Path(COORDINATOR, "ledger").glob("**/entries/[0-9][0-9][0-9]"):
+        with bundle.open("rb") as file:
+            for offset in range(256):
+                leaves[256 * int(bundle.name) + offset] = file.read(int.from_bytes(file.read(2)))
+    return leaves

@@ -1,0 +1,63 @@
+"""Fixed histories of the simulation. It replaces parts of Python, so it runs in a process of its own."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.simulation.known import FAILURES
+from tests.simulation.stories import shorten
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.fixture(scope="module")
+def simulate(tmp_path_factory):
+    clusters = tmp_path_factory.mktemp("clusters")
+
+    def simulate(*arguments):
+        command = [sys.executable, "-m", "tests.simulation", "--clusters", clusters, "--keep-going", *arguments]
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    return simulate
+
+
+def test_every_operation_works_in_an_upgraded_cluster(simulate):
+    """Its set-up also waits while the coordinator restarts with an oldest release."""
+    story = (
+        "2-of-3-upgraded; grant d0 bob g1; pull bob d0; compute bob d0; revoke_grant g1; add_member alice carol;"
+        "decrypt carol s0; remove_member alice carol; submit bob k0 later j1; submit bob k0 later j2; cancel j2;"
+        "revoke_job j2; lease v0; revoke_service v0; rotate k0; rewrap d0; erase k0; push bob k0 d1; remove d1;"
+        "payroll forbid; revoke_owner carol; lift_revocation carol; new_roster; heal; transfer alice bob"
+    )
+    told, _, audit = simulate("--story", story).partition("The story has ended")
+    assert set(re.findall(r"-> (\S+)", told)) == {"ok"}, told
+    assert "result j1 -> ok -> ok" in audit
+    assert "pull bob d0 -> ok" in audit
+    assert "known failure" not in audit
+
+
+def test_a_seed_repeats_every_message(simulate):
+    story = "2-of-3; lose_messages de-1; crash_after coordinator 4; rotate k0; restart; push bob k0 d1"
+    first, again, other = (re.findall(r"messages (\w{12})", simulate("--story", story, "--seed", n)) for n in "112")
+    assert first == again != other
+
+
+@pytest.mark.parametrize("seed", ["0", "1"])
+def test_a_random_history_keeps_the_invariants(simulate, seed):
+    assert re.search(r"\d\d+ shares, 0 failures", simulate("--seed", seed, "--runs", "1", "--steps", "50"))
+
+
+@pytest.mark.parametrize("name", FAILURES)
+def test_a_known_failure_is_still_found(simulate, name):
+    """If this fails because of your fix, delete the entry, and its row in the manual."""
+    assert f"known failure {name}" in simulate("--story", FAILURES[name].story)
+    assert f"`{name}`" in (ROOT / "docs/simulation.md").read_text()
+
+
+def test_a_story_keeps_only_the_steps_that_its_failure_needs():
+    assert shorten(list(range(40)), lambda steps: {3, 17, 39} <= set(steps)) == [3, 17, 39]
