@@ -45,7 +45,9 @@ class Machine:
         """What pip builds for a git URL. It has the last commit, without uncommitted changes."""
         folder = self.home / "dist-git"
         build = ["wheel", "--quiet", "--no-deps", "--no-build-isolation", "-w", folder]
-        subprocess.run([*PIP, *build, f"git+{ROOT.as_uri()}"], check=True)
+        # With a partial clone of a shallow checkout, git 2.39 starts processes without end.
+        variables = {**os.environ, "PIP_NO_PARTIAL_CLONE_FOR_BROKEN_GIT_SERVER": "1"}
+        subprocess.run([*PIP, *build, f"git+{ROOT.as_uri()}"], env=variables, check=True)
         return next(folder.glob("*.whl"))
 
     def environment(self, name, locks, wheels):
