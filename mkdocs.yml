@@ -37,6 +37,7 @@ nav:
       - SECURITY.md
       - CONTRIBUTING.md
       - docs/architecture.md
+      - docs/simulation.md
       - docs/releasing.md
       - Decisions: docs/adr/
 
