@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,8 @@ from tests.support.cluster import Running
 from tests.support.json_members import collect
 
 DATA = Path(__file__).parents[2] / "data"
+NAMES = re.compile(r"\[]\.packages\.|^prospects\.\[]\.refusals\.")
+"""The names of a worker's packages, and of custodians that would refuse, are data."""
 
 
 def test_no_member_is_gone(
@@ -43,7 +46,6 @@ def test_no_member_is_gone(
     found = collect(ask, layout.root, tmp_path)
     for release in ("release_1", "release_2", "release_3"):
         old = json.loads((DATA / release / "json_members.json").read_text())
-        # The names of a worker's packages are data, and depend on its environment.
-        kept = {line: {name for name in members if "[].packages." not in name} for line, members in old.items()}
+        kept = {line: {name for name in members if not NAMES.search(name)} for line, members in old.items()}
         gone = {line: members - set(found[line]) for line, members in kept.items()}
         assert {line: members for line, members in gone.items() if members} == {}, release
