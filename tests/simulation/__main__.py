@@ -72,7 +72,7 @@ def main(parser, options, clusters):
     for seed, kind, steps in _histories(parser, options):
         report = run(kind, steps, seed)
         counts += report.counts + Counter(histories=1, failures=bool(report.failure))
-        if options.story:
+        if options.story or (report.failure and options.keep_going):
             print(*report.lines, *report.known.values(), sep="\n")
         known = "".join(f", known failure {name}" for name in report.known)
         print(f"seed {seed}, {kind}, messages {report.trace}{known}: {report.failure or 'no new failure'}", flush=True)

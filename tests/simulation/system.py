@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from collections import deque
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 import greenlet
@@ -21,6 +22,7 @@ from tests.simulation.kernel import OUTSIDE, Alarm, Thread, clock, current_proce
 EPOCH = 2_208_988_800
 """The year 2040. Files have real times, and none may be from the future."""
 _numbers = count()
+_real_submit = ThreadPoolExecutor.submit
 
 
 class Lock:
@@ -151,6 +153,15 @@ def _start(thread):
     thread.simulated = Thread(current_process(), thread.run)
 
 
+def _submit(pool, /, *call, **named):
+    """A module's own pool exists once in each real process. So each simulated one gets a copy."""
+    process = current_process()
+    copies = vars(pool).setdefault("copies", {process: pool})
+    if process not in copies:
+        copies[process] = ThreadPoolExecutor(pool._max_workers)
+    return _real_submit(copies[process], *call, **named)
+
+
 def _no_network(*_, **__):
     raise ConnectionRefusedError("the simulation has no real network")
 
@@ -173,6 +184,7 @@ def install():
     threading.Thread.start = _start
     threading.Thread.join = lambda thread, timeout=None: thread.simulated.ended.wait(timeout)
     threading.Thread.is_alive = lambda thread: not thread.simulated.is_over
+    ThreadPoolExecutor.submit = _submit
     queue.SimpleQueue = queue._PySimpleQueue
     asyncio.new_event_loop = asyncio.events.new_event_loop = Loop
     socket.socket.connect = socket.socket.bind = socket.getaddrinfo = _no_network
