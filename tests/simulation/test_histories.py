@@ -30,8 +30,8 @@ def test_every_operation_works_in_an_upgraded_cluster(simulate):
     """Its set-up also waits while the coordinator restarts with an oldest release."""
     story = (
         "2-of-3-upgraded; grant d0 bob g1; pull bob d0; compute bob d0; revoke_grant g1; add_member alice carol;"
-        "decrypt carol s0; remove_member alice carol; submit bob k0 later j1; submit bob k0 later j2; cancel j2;"
-        "revoke_job j2; lease v0; revoke_service v0; rotate k0; rewrap d0; erase k0; push bob k0 d1; remove d1;"
+        "decrypt carol s0; remove_member alice carol; lease v0; revoke_service v0; rotate k0; rewrap d0; erase k0;"
+        "submit bob k0 later j1; submit bob k0 later j2; cancel j2; revoke_job j2; push bob k0 d1; remove d1;"
         "payroll forbid; revoke_owner carol; lift_revocation carol; new_roster; heal; transfer alice bob"
     )
     told, _, audit = simulate("--story", story).partition("The story has ended")

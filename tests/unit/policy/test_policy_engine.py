@@ -369,7 +369,7 @@ def test_facts_of_a_manifest() -> None:
 
     facts = JobFacts.of(MANIFEST)
     assert (facts.owner, facts.classification, facts.key, facts.epoch) == ("alice", "internal", "chem-2027", 3)
-    assert facts.lifetime_seconds == 3600
+    assert facts.lifetime_seconds == 3605  # it was signed five seconds before its window
     assert (facts.prepared, facts.unprepared) == (("data/h2.json",), ("main.py",))
     assert (facts.pipelines, facts.columns, facts.epsilon_micro) == (("55" * 32,), ("age", "zip3"), 250_000)
     assert facts.entity.attrs["purposes"] == ("chemistry", "research")
