@@ -3,6 +3,7 @@
 from functools import partial
 from pathlib import Path
 
+from tests.simulation import network
 from tests.simulation.kernel import clock
 from tests.simulation.lies import LIES
 from tests.simulation.model import DataSet, Grant, Invariant, Job, Key, Secret, Service, Thing, ViolationError
@@ -135,6 +136,7 @@ def heal(history):
     history.liar.plan(None)
     for machine in cluster.machines.values():
         machine.mend()
+    network.reset_silent_calls()
     lost = [name for name in cluster.custodians if not Path(name).exists()]
     for name in cluster.custodians:
         if ("clock ahead", name) in history.faults and name not in lost:

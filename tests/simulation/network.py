@@ -32,6 +32,13 @@ taps = []
 """Functions that get each message as it is sent: the call, whether it is an answer, and the bytes."""
 impostors = []
 """Functions that get each new call, and may return a coroutine function to serve it in place of its handler."""
+_silent_calls = []
+
+
+def reset_silent_calls():
+    """A partition has ended only when no call still waits for a message that it has lost."""
+    while _silent_calls:
+        _silent_calls.pop().end(StatusCode.UNAVAILABLE, "Connection reset by peer")
 
 
 def _soon(loop, action, *arguments):
@@ -110,6 +117,7 @@ class Call:
 
     def _fall_silent(self, seconds):
         self._is_silent = True
+        _silent_calls.append(self)
         clock.after(seconds, partial(self.end, StatusCode.UNAVAILABLE, "timed out"))
 
     def send(self, pipe, data):
