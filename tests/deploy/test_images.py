@@ -15,9 +15,9 @@ import pytest
 from deploy.images.roles import DATA, PREFIX, ROLES, USER
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import create
-from tests.integration.listeners.test_admission_server import certificate
 from tests.support.outside.deployment import ROOT, THREE, tool, write_job
 from tests.support.samples.admission import CONFIG
+from tests.support.samples.certificates import certificate
 
 FOLDER = os.environ.get("KEYQUORUM_IMAGES", "")
 pytestmark = [pytest.mark.skipif(not FOLDER, reason="run make test-images"), pytest.mark.timeout(3600)]

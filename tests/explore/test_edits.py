@@ -1,6 +1,7 @@
 """`make test` removes only a sample of the defences, so it would not notice that the others no longer fit the code."""
 
-from tests.explore import test_kept, test_owners
+from tests.explore import cases_of_forks as test_kept
+from tests.explore import cases_of_owners as test_owners
 from tests.explore.epochs.defences import DEFENCES, Defence
 
 

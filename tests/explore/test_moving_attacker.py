@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.explore.cases_of_rosters import FIVE, THREE, WITNESSED, longer
 from tests.explore.rosters.adapter import Rules
 from tests.explore.rosters.chains import first_roster
 from tests.explore.rosters.moving import attacks
-from tests.explore.test_rosters import FIVE, THREE, WITNESSED, longer
 
 FIVE_WITNESSED = first_roster(3, 5, 1)
 GROWN, RAISED = THREE.then("add, add + raise"), FIVE.then("raise, renew a")

@@ -11,71 +11,11 @@ from contextlib import closing
 
 import pytest
 
-from keyquorum.cluster.heirs import earlier_identities
-from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum_core.changes.owners import DataSetValue, ServiceValue, Withdrawal
-from keyquorum_core.changes.transfers import walk_givers
-from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.trust.control import Control
+from tests.explore.cases_of_owners import DEFENCES
 from tests.explore.epochs.defences import Defence
 from tests.explore.owners import names
 from tests.explore.owners.cluster import stand_in
 from tests.explore.owners.search import KINDS, Broken, Story, search
-
-DEFENCES = {
-    # Each has a seed that finds the fault, and the edit with its story. If the moves change, the search goes on from
-    # that seed, and prints the new one.
-    "an heir lists only its own grants": (
-        135, Rights.require_grant, "for each in heirs", "for each in ()", "transfer forge_grants"
-    ),
-    "an heir adds no service": (
-        27, ServiceValue.effect, "self.signer is not None", "False", "transfer forge_services"
-    ),
-    "an heir moves no grant": (
-        1669, DataSetValue._inherited, "else set()", "else set(before.grants)",
-        "forge_grants transfer remove forge_grants",
-    ),
-    "an entry must be true": (283, Rights.require_grant, "any(entry", "any(0 and entry", "forge_grants transfer grant"),
-    "a revocation by name ends the ids": (
-        0, Withdrawal.effect, "listed is not None", "False", "create revoke_name forge_services"
-    ),
-    "also under inherited identities": (
-        0, ServiceListing.end_services, "(*inherited, own)", "(own,)", "create transfer revoke_name"
-    ),
-    "also twice in one second": (
-        0, ServiceListing.end_services, "secrets.token_hex(16)", "''", "create revoke_name create revoke_name"
-    ),
-    "a revocation outlasts a transfer": (
-        14, Control._holders, "[present, ", "[", "grant rejoin revoke_id transfer"
-    ),
-    "and the revoker's retirement": (
-        3, Control._holders, "_retired_in(givers)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
-    ),
-    "a service's revocation too": (
-        14, Rights.require_service_passed_on, "control.holders(owner)", "[]",
-        "create rejoin revoke_id transfer"
-    ),
-    "also at an agent": (
-        14, Rights.passed_on, "self.require_service_passed_on", "", "create rejoin revoke_id transfer"
-    ),
-    "and its update": (18, Control._rivals, "step.heir == name", "False", "create rejoin create update transfer"),
-    "and a push": (14, Rights._require_unused, "topic.tag, joined", "topic.tag, 0", "grant rejoin push transfer"),
-    "and a removal by digest": (
-        14, Rights._require_unused, "self._changes.has(withdrawal)", "False", "grant rejoin remove_earlier transfer"
-    ),
-    "also if a third owner inherits from both": (
-        56, Control._rivals, "signer.fingerprint not in other", "holder.fingerprint in list(own)[1:]",
-        "create rejoin create update transfer transfer",
-    ),
-    "an heir revokes in each chain": (
-        81, earlier_identities, "in chains", "in chains[:1]", "create transfer transfer revoke_name"
-    ),
-    "and removes in each": (
-        81, walk_givers, "of_any_heir=True))", "of_any_heir=True))[:1]", "grant transfer transfer remove"
-    ),
-    "a thief's rights stop": (2, Control.require_signature, "step.by_operators", "False", "grant transfer"),
-    "a member lists no grant": (0, DataSetValue.effect, "self.grants and", "False and", "team grant member_signs"),
-}  # fmt: skip
 
 
 @pytest.fixture(autouse=True)

@@ -10,12 +10,12 @@ from collections.abc import Iterable
 
 import pytest
 
+from tests.explore.cases_of_rosters import FIVE, THREE, WITNESSED, longer
 from tests.explore.rosters.adapter import Memory, Rules, Shown, checks, leaf_of
 from tests.explore.rosters.chains import Link, first_roster
 from tests.explore.rosters.forks import Attack, Harm, attacks
 from tests.explore.rosters.recovery import has_missed_its_voters, stuck, with_newest
 
-THREE, WITNESSED, FIVE = first_roster(2, 3), first_roster(2, 3, 1), first_roster(3, 5)
 OLDER_THREE, OLDER_WITNESSED = first_roster(2, 3, by_ledger=False), first_roster(2, 3, 1, by_ledger=False)
 OLDER_FIVE = first_roster(3, 5, by_ledger=False)
 FIRST = [THREE, WITNESSED, FIVE, first_roster(3, 5, 1), first_roster(2, 3, 3), OLDER_THREE, OLDER_WITNESSED, OLDER_FIVE]
@@ -57,8 +57,6 @@ OTHER_CHECKS = {
     "peek_roster(leaf.content).log_key": "a newcomer would not need every custodian for a continuation",
 }
 """The checks without which this search finds no attack, each with what it guards against."""
-
-longer = pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
 
 
 @pytest.fixture(scope="module")

@@ -16,11 +16,11 @@ from keyquorum_coordinator.storage.objects import open_objects, stored
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import UnavailableError
 from keyquorum_local.cluster import Cluster
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.restores.test_restored_data_sets import moved, older, restore, scene, stored_epoch
 from tests.support import forked
 from tests.support.cluster import Running, eventually, lay_out
+from tests.support.keys.live_cluster import older, scene
 from tests.support.outside.programs import free_port, running
+from tests.support.restores.data import _destroy, moved, restore, stored_epoch
 from tests.support.software import write
 
 __all__ = ["moved", "older", "scene"]

@@ -3,7 +3,6 @@
 import json
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -15,13 +14,15 @@ from scripts.vectors.owners.make_result_vectors import MAGIC, sections
 from tests.support import forked
 from tests.support.cluster import KEY, Running, lay_out
 from tests.support.machines import lan
-from tests.support.outside.programs import CACHE, PATIENCE, environment, program, until
+from tests.support.outside.programs import PATIENCE, environment, program, until
+from tests.support.outside.verifier import ROOT, verifier
 from tests.support.processes.scheduling import other_worker
 from tests.support.scenes.changes import let_ledger_decide, signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
 from tests.support.scenes.promises import open_committee
 
-ROOT = Path(__file__).parents[2]
+__all__ = ["verifier"]
+
 TRUST = "--roster", "local/roster.json", "--operators", "local/operators.json"
 
 
@@ -29,18 +30,6 @@ def run(folder, name, *arguments, **variables):
     command = [program(name), *map(str, arguments)]
     options = {"capture_output": True, "text": True, "timeout": PATIENCE, "check": False}
     return subprocess.run(command, cwd=folder, env=environment(folder, **variables), **options)
-
-
-@pytest.fixture(scope="module")
-def verifier(tmp_path_factory):
-    """A copy of the verifier, with its libraries and the vectors where it looks for them."""
-    if not (CACHE / "verifier" / ".complete").exists():
-        pytest.skip("the verifier's libraries are not installed; scripts/interop_programs.sh tells why")
-    root = tmp_path_factory.mktemp("verifier")
-    shutil.copytree(ROOT / "verifier", root / "verifier", ignore=shutil.ignore_patterns("node_modules"))
-    (root / "verifier" / "node_modules").symlink_to(CACHE / "verifier" / "node_modules")
-    (root / "docs").symlink_to(ROOT / "docs")
-    return root / "verifier"
 
 
 @pytest.fixture(scope="module")

@@ -1,29 +1,25 @@
 """The verifier in JavaScript and the custodians' rules give the same marks to altered forms of every kind of change."""
 
 import copy
-import hashlib
 import json
 import subprocess
 from base64 import b64decode
-from dataclasses import replace
 from itertools import product
 
 import pytest
 
 from keyquorum_core.attestation.inventory import HARDWARE
-from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.jcs import dumps
-from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.types import Change
 from scripts.vectors.vector_files import b64, identity
-from tests.interop.test_verifier import verifier
+from tests.support.logs.vectors import Ledger
 from tests.support.outside.programs import environment, program
-from tests.unit.ledger.test_change_vectors import Ledger, load
+from tests.support.outside.verifier import SIGNERS, leaf_for, verifier
+from tests.support.samples.signed_vectors import load
 
 __all__ = ["verifier"]
 
-SIGNERS = "ann ben bob alice carol dora erin mallory ch-1 ch-2 de-1 is-1 jp-1"
 TEXTS = "", "bob", "a.b", "\U0001fae8", "a\xa0b", "a\xadb", " ", "a" * 64
 IDS = "ab", "ab" * 16, "ab" * 32, "ab" * 64, "i-0123abcd"
 READER = """
@@ -105,13 +101,6 @@ def altered(content, kind, signers, seen):
         if name not in seen[kind]:
             seen[kind].add(name)
             yield name, sign_many(keys, envelope["payloadType"], each)
-
-
-def leaf_for(content, original):
-    try:
-        return leaf_of(content, original.time)
-    except KeyquorumError:
-        return replace(original, content_sha256=hashlib.sha256(content).hexdigest())
 
 
 @pytest.mark.timeout(600)

@@ -1,7 +1,6 @@
 """The verifier in JavaScript judges as custodians do: leaves, signatures' encodings, escapes and rosters."""
 
 import json
-import subprocess
 from base64 import b64decode
 from dataclasses import replace
 
@@ -13,10 +12,8 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import peek_roster
 from scripts.vectors.vector_files import b64, identity
-from tests.interop.test_verifier import verifier
-from tests.interop.test_verifier_agrees import SIGNERS, leaf_for
-from tests.support.outside.programs import environment, program
-from tests.unit.ledger.test_change_vectors import DOCUMENT, NAMED, Ledger
+from tests.support.logs.vectors import DOCUMENT, NAMED, Ledger
+from tests.support.outside.verifier import SIGNERS, leaf_for, node, verifier
 
 __all__ = ["verifier"]
 
@@ -41,11 +38,6 @@ console.log(verifyChanges({ changes }, roster, () => Buffer.from(entries.shift()
 FIRST, DATA = NAMED["the first roster"], NAMED["a data set with a grant"]
 KEYS = {each.public: each for each in map(identity, SIGNERS.split())}
 ROSTER = peek_roster(FIRST["envelope"])
-
-
-def node(verifier, script, given):
-    command, env = (program("node"), "--input-type=module", "-e", script), environment(verifier)
-    return json.loads(subprocess.check_output(command, input=json.dumps(given), cwd=verifier, env=env, text=True))
 
 
 def agree(verifier, entries):

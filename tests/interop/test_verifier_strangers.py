@@ -10,11 +10,9 @@ from scripts.vectors.cluster.make_change_rule_vectors import BOB, OF_ALICE, SLOT
 from scripts.vectors.cluster.make_change_vectors import FIRST, change, owned
 from scripts.vectors.cluster.make_epoch_vectors import erasure, notice
 from scripts.vectors.vector_files import NOW, b64, identity
-from tests.adversarial.floods.test_invented_rules import BEGINNING, any_leaf, edited, large_roster, payload_of
-from tests.interop.test_verifier import verifier
-from tests.interop.test_verifier_agrees import leaf_for
-from tests.interop.test_verifier_edges import node
-from tests.unit.ledger.test_change_vectors import Ledger
+from tests.support.logs.large_contents import BEGINNING, any_leaf, edited, large_roster, payload_of
+from tests.support.logs.vectors import Ledger
+from tests.support.outside.verifier import leaf_for, node, verifier
 
 __all__ = ["verifier"]
 

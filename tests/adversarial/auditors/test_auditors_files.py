@@ -15,11 +15,12 @@ from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.leaves.types import NOTHING, Alarm, Change, Telemetry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.notes import NoteSignature
-from tests.adversarial.auditors.test_silenced_monitors import release
-from tests.adversarial.coordinator.test_lying_board import founded, made  # noqa: F401
-from tests.adversarial.coordinator.test_monitors_kept_behind import EARLIER, JOB, WATCH
+from tests.support.boards.lying_board import founded, made
+from tests.support.logs.monitors import EARLIER, JOB, WATCH, release
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog, World, log_signer, serve
+
+__all__ = ["founded", "made"]
 
 DIGEST = "11" * 32
 
@@ -128,7 +129,7 @@ def test_a_continuation_is_compared_with_the_longer_log_that_the_monitor_has_rea
     assert run([*WATCH, str(tmp_path / "state"), *at.offline]) == status
 
 
-def test_a_monitor_follows_the_roster_as_other_commands_do(founded, tmp_path):  # noqa: F811
+def test_a_monitor_follows_the_roster_as_other_commands_do(founded, tmp_path):
     founded.join("owner", "alice")
     founded.agree(quorum=3)
     profile = founded.root / "alice/profile.toml"

@@ -8,7 +8,7 @@ import pytest
 
 from keyquorum_core.errors import MalformedError
 from keyquorum_runtime.joining.board import BoardClient
-from tests.integration.listeners.test_new_addresses import scene
+from tests.support.boards.new_addresses import scene
 
 __all__ = ["scene"]
 

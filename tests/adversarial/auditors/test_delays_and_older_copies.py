@@ -12,11 +12,12 @@ from keyquorum.admin.audit.watch import Monitor, Watching
 from keyquorum.admin.audit.watch_state import WatchState
 from keyquorum.cli import run
 from keyquorum.cluster.ledger.source import DirectorySource
-from tests.adversarial.auditors.test_silenced_monitors import release
-from tests.adversarial.coordinator.test_lying_board import founded, made  # noqa: F401
-from tests.adversarial.coordinator.test_monitors_kept_behind import EARLIER
+from tests.support.boards.lying_board import founded, made
+from tests.support.logs.monitors import EARLIER, release
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog, serve
+
+__all__ = ["founded", "made"]
 
 
 def older_copy(at, path, rest):
@@ -62,7 +63,7 @@ async def test_a_release_after_the_start_is_reported_although_the_first_round_is
     assert [each.kind for each in events if each.alarm] == ["release"]
 
 
-def test_a_slow_board_does_not_keep_a_monitor_from_reading(founded, tmp_path):  # noqa: F811
+def test_a_slow_board_does_not_keep_a_monitor_from_reading(founded, tmp_path):
     founded.join("owner", "alice")
     count = itertools.count()
 

@@ -15,10 +15,10 @@ from keyquorum_core.backup.testimony import TESTIMONY_TYPE_2
 from keyquorum_core.crypto.signing import Identity, Unverified, sign
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.promises.test_status_agrees import world
-from tests.adversarial.reports.test_false_stored_headers import on_wire
 from tests.support.custodian import PASSPHRASE
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.status import world
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
 from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
 

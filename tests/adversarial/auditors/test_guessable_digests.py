@@ -13,9 +13,9 @@ from keyquorum.prepare.pipeline import parse_pipeline
 from keyquorum.prepare.running import run
 from keyquorum_core.policy.facts import DataFacts, JobFacts, WorkerFacts
 from tests.support import policies
+from tests.support.jobs.manifests import MANIFEST
+from tests.support.rights.key_requests import REQUEST
 from tests.support.samples.preparing import NOW, owner, write
-from tests.unit.gate.test_key_request import REQUEST
-from tests.unit.jobs.test_manifest import MANIFEST
 
 SUM = b"""name = "ages"
 dataset = "clinic"

@@ -14,13 +14,12 @@ from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import RELEASE, sign_roster
-from tests.adversarial.auditors.test_missed_epochs import seal
-from tests.adversarial.auditors.test_pushes_of_erased_epochs import announced
-from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, next_roster, older, scene
-from tests.adversarial.rosters.test_held_sealing_keys import folder, hold, rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
 from tests.support.custodian import new_roster, save_keys
+from tests.support.keys.held_requests import hold, rotate
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.restores.data import _destroy, backed_up
+from tests.support.rights.services import folder
+from tests.support.rights.stored_data import announced, seal
 
 __all__ = ["announced", "folder", "older", "scene"]
 

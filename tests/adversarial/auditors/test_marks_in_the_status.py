@@ -10,8 +10,8 @@ from rich.console import Console
 
 from keyquorum.cli.ui.cluster import view
 from keyquorum.console.rendering import render
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.reports.test_false_stored_headers import on_wire
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import connect, older, scene
 
 __all__ = ["older", "scene"]
 

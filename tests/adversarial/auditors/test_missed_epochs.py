@@ -5,27 +5,18 @@ import shutil
 import pytest
 from sqlalchemy import update
 
-import keyquorum
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import peek_roster, sign_roster
-from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, next_roster, older, scene
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.support.custodian import PASSPHRASE
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.restores.data import _destroy, backed_up
+from tests.support.rights.stored_data import seal
 
 __all__ = ["older", "scene"]
-
-
-def seal(scene, to, folder):
-    (folder / "plain").write_text("x")
-    owner = {"identity": scene.committee.folder / "alice.key.json", "passphrase": PASSPHRASE}
-    keyquorum.seal(folder / "plain", folder / "d.kqs", to=to, name="d", classification="personal", **owner)
-    return folder / "d.kqs"
 
 
 @pytest.mark.parametrize("is_retired", [False, True])

@@ -6,31 +6,17 @@ from dataclasses import replace
 import pytest
 from sqlalchemy import delete, update
 
-from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.changes.epochs import ERASED
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.server.calls import ledger_copies
-from tests.adversarial.auditors.test_missed_epochs import seal
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import _destroy
+from tests.support.rights.stored_data import announced, seal
 
-__all__ = ["older", "scene"]
-
-
-@pytest.fixture
-def announced(monkeypatch):
-    """The epochs of the headers that the coordinator gets."""
-    seen, honest = [], catalogue.announce
-
-    def announce(header, *given, **named):
-        seen.append(header.epoch)
-        return honest(header, *given, **named)
-
-    monkeypatch.setattr(catalogue, "announce", announce)
-    return seen
+__all__ = ["announced", "older", "scene"]
 
 
 @pytest.mark.parametrize("state", ["destroyed", "hidden"])

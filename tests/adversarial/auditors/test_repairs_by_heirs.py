@@ -16,14 +16,12 @@ from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import KeyquorumError, Reason
-from tests.adversarial.auditors.test_missed_epochs import seal
-from tests.adversarial.coordinator.test_service_updates import owners
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
-from tests.adversarial.reports.test_after_growth import on_wire
-from tests.adversarial.reports.test_false_stored_headers import kept
-from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.support.keys.earlier_quorums import bobs_profile, kept, on_wire, with_bob
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import _destroy
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import seal
 
 __all__ = ["older", "owners", "scene", "with_bob"]
 

@@ -1,48 +1,18 @@
 """A restored coordinator follows the ledger, whatever older signed documents it gets."""
 
-import contextlib
-import sqlite3
-import time
-
 import pytest
 
-from keyquorum.admin.operators.revocations import successor
 from keyquorum_coordinator.api.changes import ChangesService
 from keyquorum_coordinator.storage.database import BulletinRow
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.revocations import Revocation
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
-from tests.adversarial.coordinator.test_service_updates import TERMS, folder
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene
-from tests.adversarial.reports.test_earlier_quorums import push
-from tests.adversarial.reports.test_forged_by_earlier_quorums import with_bob
-from tests.support.scenes.coordinator import Running
+from tests.support.keys.earlier_quorums import push, with_bob
+from tests.support.keys.live_cluster import ABOUT, connect, older, scene
+from tests.support.restores.data import backed_up, next_list
+from tests.support.rights.services import TERMS, folder
 
 __all__ = ["folder", "older", "scene", "with_bob"]
-
-
-def backed_up(scene):
-    """Returns the call that restarts the coordinator with its present job database."""
-    config = scene.running.config
-    with contextlib.closing(sqlite3.connect(path := config.path(config.database))) as database:
-        saved = database.serialize()
-
-    async def restore():
-        await scene.running.stop()
-        for each in path.parent.glob(f"{path.name}-*"):
-            each.unlink()
-        path.write_bytes(saved)
-        scene.running = await Running.again(config, scene.committee)
-
-    return restore
-
-
-async def next_list(scene, client, subject, *, lift=False):
-    held, now = await client.revocations(), int(time.time())
-    how = {"lift": lift, "signers": [scene.committee.operator.identity], "lineage": held.lineage}
-    entry = Revocation("owner", subject, "a reason", now)
-    return successor(held.document, "demo", entry, now=now, expires_at=now + 9999, **how)[1]
 
 
 async def test_a_lifted_revocation_does_not_come_back(scene):

@@ -13,8 +13,8 @@ from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_core.changes.agreement import Stated, Statements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
-from tests.adversarial.auditors.test_replays_after_a_restore import backed_up, next_list
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import backed_up, next_list
 
 __all__ = ["older", "scene"]
 

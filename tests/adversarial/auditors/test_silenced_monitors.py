@@ -14,14 +14,9 @@ from keyquorum.cli import run
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tiles import encode_bundle
-from keyquorum_core.release.protocol import Leaf
-from tests.adversarial.coordinator.test_monitors_kept_behind import AHEAD, BEHIND, EARLIER, JOB, WATCH
+from tests.support.logs.monitors import AHEAD, BEHIND, EARLIER, JOB, WATCH, release
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog, serve
-
-
-def release(**more):
-    return Leaf(JOB, "00" * 32, "00" * 32, "11" * 32, "demo", 1, int(time.time()), "worker", **more).to_bytes()
 
 
 class Endless:

@@ -14,9 +14,9 @@ from keyquorum_coordinator.ledger.http import LedgerReader
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_custodian.server.calls.statements import state
-from tests.adversarial.ledger.test_roster_decisions import CORRUPT, DECEIVED, later, split
-from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
 from tests.support.custodian import build_committee
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.logs.roster_decisions import CORRUPT, DECEIVED, later, split
 from tests.support.scenes.changes import ask, let_ledger_decide, signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
 from tests.support.scenes.transitions import DAY, FIVE, Clock

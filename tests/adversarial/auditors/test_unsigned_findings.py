@@ -1,8 +1,8 @@
 """The coordinator drops what a custodian has signed, and speaks in its name."""
 
 from keyquorum.admin.inbox.completion import _asked_admins
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.reports.test_false_stored_headers import on_wire
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import connect, older, scene
 
 __all__ = ["older", "scene"]
 

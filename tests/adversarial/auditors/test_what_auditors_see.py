@@ -18,10 +18,9 @@ from keyquorum_protos.v1 import changes_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
 from scripts.vectors.vector_files import NOW, identity
-from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
-from tests.adversarial.reports.test_after_growth import invent, on_wire
-from tests.adversarial.reports.test_earlier_quorums import caller, grow
-from tests.unit.ledger.test_change_vectors import Ledger
+from tests.support.keys.earlier_quorums import caller, grow, invent, on_wire
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.logs.vectors import Ledger
 
 __all__ = ["older", "scene"]
 

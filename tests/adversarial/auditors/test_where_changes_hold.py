@@ -10,16 +10,17 @@ from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import MAX_ROSTER, peek_roster, sign_roster
-from tests.adversarial.ledger import test_documents_in_ledger as documents
-from tests.adversarial.promises import test_epochs_in_the_ledger as keys
 from tests.support.ceremonies import Make, refused
 from tests.support.custodian import save_keys
+from tests.support.keys import epochs as keys
+from tests.support.keys.epochs import committee
+from tests.support.logs.documents import cluster
 from tests.support.scenes import lost_operators
 from tests.support.scenes.changes import ask, enter
 from tests.support.scenes.transitions import next_roster
 from tests.support.vendor import inventory_json, reference_json
 
-cluster, committee = documents.cluster, keys.committee
+__all__ = ["cluster", "committee"]
 
 
 def test_no_date_is_promised_for_a_custodian_with_its_own_policy_signers(cluster):

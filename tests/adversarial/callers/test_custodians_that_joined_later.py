@@ -9,14 +9,12 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_custodian.keys.data_epochs import DataEpochs
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from tests.adversarial.callers.test_runs_during_a_restart import scratch
-from tests.adversarial.callers.test_runs_under_two_rules import attempt, granted, impatient, submit
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.promises.test_real_epochs import agents_config
-from tests.adversarial.reports.test_earlier_quorums import approved, give_policy, grow
-from tests.adversarial.reports.test_forged_by_earlier_quorums import with_bob
 from tests.support.agents import describe
 from tests.support.ceremonies import refused
+from tests.support.jobs.changed_rules import attempt, granted, impatient, scratch, submit
+from tests.support.keys.earlier_quorums import approved, give_policy, grow, with_bob
+from tests.support.keys.invented_epochs import agents_config
+from tests.support.keys.live_cluster import connect, older, scene
 
 __all__ = ["impatient", "older", "scene", "scratch", "with_bob"]
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from keyquorum_coordinator.drills import engine
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_core.drill_report import DrillOutcome
-from tests.adversarial.ceremonies.test_drills_interrupted import scene
+from tests.support.keys.drills import scene
 from tests.support.scenes.coordinator import new_job
 from tests.support.scenes.drilling import CANARY
 

@@ -18,12 +18,10 @@ from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
 from keyquorum_runtime.rpc.changes import question_message
-from tests.adversarial.coordinator.test_service_updates import TERMS, folder
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
-from tests.adversarial.reports.test_earlier_quorums import push
-from tests.adversarial.reports.test_forged_by_earlier_quorums import with_bob
-from tests.integration.worker.test_inherited_services import Owners
 from tests.support.agents import describe
+from tests.support.keys.earlier_quorums import push, with_bob
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.rights.services import TERMS, Owners, folder
 
 __all__ = ["folder", "older", "scene", "with_bob"]
 

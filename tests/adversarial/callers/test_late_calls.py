@@ -14,6 +14,7 @@ from keyquorum_coordinator.api import delegates
 from keyquorum_coordinator.api.acting import Acting
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.changes.delegations import ACTIONS, RESULTS, Delegation
+from keyquorum_core.datasets.body import body_digest
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.workloads import WORKLOAD
 from keyquorum_protos.v1 import coordinator_pb2 as jobs
@@ -21,18 +22,17 @@ from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.rpc import guard
 from keyquorum_runtime.rpc.sending import answer_to
-from tests.adversarial.callers import test_open_writes as writes
-from tests.adversarial.callers.test_open_writes import BLOCK, FALSE, HEADER, NAME, REAL, push
 from tests.integration import conftest as served
+from tests.support.rights.uploads import BLOCK, FALSE, FOR_ALICE, HEADER, NAME, REAL, push, store
 from tests.support.scenes.coordinator import refusal, submit
 
+__all__ = ["store"]
+
 committee, running, owner, alice = served.committee, served.running, served.owner, served.alice
-store = writes.store
-FOR_ALICE = ((guard.ACTS_FOR_KEY, "alice"),)
 
 
 def pieces(index, data):
-    digest = bytes.fromhex(writes.body_digest([data])) if index else hashlib.sha256(data).digest()
+    digest = bytes.fromhex(body_digest([data])) if index else hashlib.sha256(data).digest()
     block = pb.BlockName(data_set=HEADER.digest, index=index, digest=digest)
     return [pb.BlockPiece(block=block), pb.BlockPiece(data=data)]
 

@@ -11,9 +11,9 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_runtime.rpc.guard import Guard
-from tests.adversarial.ceremonies.test_false_receipts import worker_of
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.support.client_world import job_folder
+from tests.support.keys.invented_epochs import worker_of
+from tests.support.keys.live_cluster import connect, older, scene
 
 __all__ = ["older", "scene"]
 

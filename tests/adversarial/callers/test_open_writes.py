@@ -5,29 +5,15 @@ import hashlib
 
 import pytest
 
-from keyquorum_coordinator.storage.database import KeyRow
-from keyquorum_core.datasets.body import body_digest
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
-from tests.adversarial.callers.test_withdrawn_callers import successor_of_alice
 from tests.integration import conftest as served
-from tests.integration.coordinator.test_stored_blocks import header_of
+from tests.support.rights.successors import successor_of_alice
+from tests.support.rights.uploads import BLOCK, FALSE, HEADER, NAME, REAL, push, store
+
+__all__ = ["store"]
 
 committee, running, alice = served.committee, served.running, served.alice
-REAL, FALSE = b"r" * 1000, b"f" * 1000
-DIGEST = hashlib.sha256(REAL).digest()
-HEADER = header_of(body_size=len(REAL), body_sha256=body_digest([DIGEST]))
-NAME = pb.DataSetName(name=HEADER.digest)
-BLOCK = pb.BlockName(data_set=HEADER.digest, index=0, digest=DIGEST)
-
-
-@pytest.fixture
-async def store(running, alice):
-    row = KeyRow(key_id="shelf", epoch=2, state="retired", certificate=b"", ceremony_id="", created_at=1)
-    await running.server.database.write(lambda session: session.add(row))
-    stub = DataStoreStub(alice.channel)
-    await stub.Announce(pb.AnnounceDataRequest(header=HEADER.encoded))
-    return stub
 
 
 async def held_writes(store, count=1):
@@ -39,12 +25,6 @@ async def held_writes(store, count=1):
         await call.write(pb.BlockPiece(data=FALSE))
     await asyncio.sleep(0.4)  # the coordinator checks them
     return calls
-
-
-async def push(store):
-    listed = pb.BlockName(data_set=HEADER.digest, index=1, digest=bytes.fromhex(HEADER.description.body_sha256))
-    for block, data in ((BLOCK, REAL), (listed, DIGEST)):
-        await store.Write([pb.BlockPiece(block=block), pb.BlockPiece(data=data)], timeout=10)
 
 
 async def finish(call):

@@ -8,10 +8,10 @@ from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
 from keyquorum_coordinator.jobs.dispatching.workers import Workers
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.server.calls.release_stream import Answering
-from tests.adversarial.ceremonies.test_false_receipts import worker_of
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.support.client_world import job_folder
-from tests.unit.coordinator.test_matching import QUORUM
+from tests.support.jobs.releases import QUORUM
+from tests.support.keys.invented_epochs import worker_of
+from tests.support.keys.live_cluster import connect, older, scene
 
 __all__ = ["older", "scene"]
 

@@ -4,7 +4,7 @@ from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import collateral_pb2 as pb
-from tests.adversarial.promises.test_keys_as_stated import fails, older, scene
+from tests.support.keys.live_cluster import fails, older, scene
 from tests.support.vendors.vendor_services import appoint
 
 __all__ = ["older", "scene"]

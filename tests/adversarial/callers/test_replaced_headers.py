@@ -9,26 +9,12 @@ from keyquorum.data.sealed.sealing import describe
 from keyquorum.data.store import Store
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
-from keyquorum_protos.v1 import data_store_pb2 as pb
-from tests.adversarial.promises.test_keys_as_stated import fails
-from tests.adversarial.reports.test_false_stored_headers import (
-    bobs_profile,
-    connect,
-    member,
-    older,
-    owners,
-    push,
-    scene,
-    with_bob,
-)
+from tests.support.keys.earlier_quorums import bobs_profile, member, push, with_bob
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import announce
 
 __all__ = ["older", "owners", "scene", "with_bob"]
-
-
-async def announce(client, header):
-    """Uses only the client's TLS key."""
-    store = Store(client._session)
-    await store.connection.unary(store._stub.Announce, pb.AnnounceDataRequest(header=header.encoded, replaces=True))
 
 
 @pytest.mark.parametrize("is_heir", [False, True])

@@ -22,11 +22,10 @@ from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_protos.v1.reviews_pb2 import ReviewDocument
 from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsStub
-from tests.adversarial.callers.test_late_calls import FOR_ALICE
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.reports.test_earlier_quorums import push
-from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
-from tests.integration.worker.test_inherited_services import Owners
+from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.rights.services import Owners
+from tests.support.rights.uploads import FOR_ALICE
 from tests.support.scenes.coordinator import refusal
 
 __all__ = ["older", "scene", "with_bob"]

@@ -13,9 +13,9 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
-from tests.adversarial.ledger.test_continuations import committee, leave_out_last_change
 from tests.support.ceremonies import refused
+from tests.support.logs.continuations import committee, leave_out_last_change
+from tests.support.logs.revocations import Coordinator
 from tests.support.scenes.transitions import DAY, Clock, knowing_decided, vouch, withhold_decisions
 
 __all__ = ["committee"]

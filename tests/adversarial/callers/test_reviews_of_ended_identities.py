@@ -18,22 +18,14 @@ from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job import manifest as m
 from keyquorum_core.job.options import JobOptions
-from tests.adversarial.coordinator.test_nothing_to_change import FIRST, coordinator
-from tests.adversarial.promises.test_keys_as_stated import fails, next_roster
-from tests.adversarial.reports import test_forged_by_earlier_quorums as results
-from tests.adversarial.reports.test_false_stored_headers import (
-    bobs_profile,
-    connect,
-    older,
-    owners,
-    push,
-    scene,
-    warnings,
-    with_bob,
-)
-from tests.adversarial.rosters.test_held_sealing_keys import hold
 from tests.support.custodian import PASSPHRASE
+from tests.support.keys import earlier_quorums as results
+from tests.support.keys.earlier_quorums import bobs_profile, push, warnings, with_bob
+from tests.support.keys.held_requests import hold
+from tests.support.keys.live_cluster import connect, fails, next_roster, older, scene
+from tests.support.logs.revocations import FIRST, coordinator
 from tests.support.processes.console import console_of
+from tests.support.rights.services import owners
 from tests.support.scenes.changes import owners_change, show
 from tests.support.scenes.gate import START
 

@@ -1,9 +1,7 @@
 """One custodian lies while another one restarts. A job under a grant with one run still completes (G6)."""
 
 import asyncio
-import tempfile
 from dataclasses import replace
-from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -12,27 +10,19 @@ from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_gpu_worker.coordinator import key_release
-from keyquorum_gpu_worker.jail.scratch import choose_base
 from keyquorum_gpu_worker.job import _Work
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.worker import Worker
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.promises.test_real_epochs import agents_config
-from tests.adversarial.reports.test_earlier_quorums import push
-from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
 from tests.support.client_world import job_folder
-from tests.unit.coordinator.test_matching import QUORUM
+from tests.support.jobs.changed_rules import scratch
+from tests.support.jobs.releases import QUORUM
+from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
+from tests.support.keys.invented_epochs import agents_config
+from tests.support.keys.live_cluster import connect, older, scene
 
-__all__ = ["older", "scene", "with_bob"]
+__all__ = ["older", "scene", "scratch", "with_bob"]
 
 USED_UP = RefusedError(Reason.GRANT, "no run is left", details={"check": "runs"})
-
-
-@pytest.fixture
-def scratch():
-    with tempfile.TemporaryDirectory(dir=choose_base(None)) as name:
-        Path(name).chmod(0o755)
-        yield Path(name)
 
 
 async def test_the_job_completes_with_its_only_run(scene, tmp_path, scratch, monkeypatch):

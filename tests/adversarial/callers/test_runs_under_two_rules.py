@@ -1,7 +1,6 @@
 """A job and its data are under epochs with different quorum rules (G6)."""
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
@@ -11,54 +10,12 @@ from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
-from keyquorum_gpu_worker.worker import Worker
-from tests.adversarial.callers.test_runs_during_a_restart import scratch
-from tests.adversarial.coordinator.test_service_updates import TERMS, folder
-from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
-from tests.adversarial.promises.test_real_epochs import agents_config
-from tests.adversarial.reports.test_earlier_quorums import approved, push
-from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
-from tests.support.client_world import job_folder
+from tests.support.jobs.changed_rules import attempt, change_rule, granted, impatient, scratch, submit
+from tests.support.keys.earlier_quorums import approved, bobs_profile, push, with_bob
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.rights.services import TERMS, folder
 
-__all__ = ["folder", "older", "scene", "scratch", "with_bob"]
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch):
-    monkeypatch.setattr("keyquorum_core.release.answers.Answers.worth_asking_again", lambda self: False)
-    monkeypatch.setattr("keyquorum_gpu_worker.job._RUN_SECONDS", 0)
-
-
-async def change_rule(scene, count):
-    await next_roster(scene, rule={"at_least": count})
-    async with connect(scene) as client:
-        await approved(scene, client.key_rotate("key-1", renew=True))
-
-
-async def granted(scene, tmp_path, **terms):
-    """A job folder that uses a new data set of alice, which bob may use."""
-    async with connect(scene) as alice:
-        await push(scene, alice, tmp_path)
-        made = await alice.grant_create("d", to="bob", until="1d", **terms)
-    folder = job_folder(tmp_path / "job")
-    with (folder / "job.toml").open("a") as file:
-        file.write(f'[data]\n{made.grant.data_sha256} = "/data/d"\n')
-    return folder
-
-
-async def submit(scene, folder):
-    async with bobs_profile(scene) as bob:
-        return await bob.submit(folder, key="key-1", classification="personal", regions="CH")
-
-
-async def attempt(scene, job, folder, scratch):
-    scene.running.server.job_requests.dispatcher._held_up.clear()
-    worker = Worker(replace(agents_config(scene, folder), scratch=scratch))
-    await asyncio.to_thread(worker.prepare)
-    try:
-        return await worker.one(job.id)
-    finally:
-        await worker.close()
+__all__ = ["folder", "impatient", "older", "scene", "scratch", "with_bob"]
 
 
 async def test_no_run_is_spent_without_a_quorum_of_the_datas_epoch(scene, tmp_path, scratch, monkeypatch):

@@ -1,37 +1,12 @@
 """A service keeps a header of its data that its own custodians can open, through several changes of the rule (G6)."""
 
-import pytest
-
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from tests.adversarial.callers.test_runs_under_two_rules import change_rule, impatient, next_roster
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.promises.test_real_epochs import agents_config
-from tests.adversarial.reports.test_earlier_quorums import approved, give_policy, grow, push
-from tests.support.agents import describe
+from tests.support.jobs.changed_rules import EGRESS, change_rule, impatient, model, rewrap
+from tests.support.keys.earlier_quorums import approved, give_policy, grow
+from tests.support.keys.invented_epochs import agents_config
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
 
-__all__ = ["impatient", "older", "scene"]
-
-EGRESS = '@id("out") permit (principal, action == Action::"egress", resource) when { context.destination == "*" };'
-
-
-@pytest.fixture
-async def model(scene, tmp_path):
-    """The folder of a service whose data is under epoch 1."""
-    async with connect(scene) as alice:
-        await push(scene, alice, tmp_path)
-    give_policy(scene, EGRESS, version=40)
-    folder = describe(tmp_path / "model", "model", 'shared = true\ndata = ["d"]', 'sev-snp.image = "worker"')
-    settings = folder / "service.toml"
-    settings.write_text(settings.read_text().replace('"eu"', '"CH"'))
-    return folder
-
-
-async def rewrap(scene):
-    """Returns the epochs that the service needs afterwards."""
-    async with connect(scene) as alice:
-        await alice.data_rewrap("d")
-        (service,) = (each for each in (await alice.status()).prospects if each.kind == "service")
-    return service.epochs
+__all__ = ["impatient", "model", "older", "scene"]
 
 
 async def test_it_keeps_its_lease_if_it_and_both_headers_have_three_rules(scene, model, tmp_path):

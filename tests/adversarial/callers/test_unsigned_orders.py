@@ -7,7 +7,7 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
+from tests.support.keys.live_cluster import connect, older, scene
 from tests.support.scenes.ceremony_scene import refusal
 from tests.support.scenes.coordinator import new_job
 

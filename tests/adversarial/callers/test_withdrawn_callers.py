@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -12,22 +11,17 @@ from keyquorum_coordinator.cli import init
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.sending import answer_to
-from tests.adversarial.joining import test_certificates_of_removed_members as members
-from tests.adversarial.joining.test_removals_after_a_restore import certified
-from tests.adversarial.reports import test_unfinished_removals as removals
 from tests.integration import conftest as served
-from tests.support.scenes.coordinator import Caller, refusal, submit
+from tests.support.boards import certificates as members
+from tests.support.boards.certificates import certified
+from tests.support.boards.founded import founded, scene
+from tests.support.rights import removals
+from tests.support.rights.successors import successor_of_alice
+from tests.support.scenes.coordinator import refusal, submit
 
-founded, scene = members.founded, members.scene
+__all__ = ["founded", "scene"]
+
 committee, running, owner, alice = served.committee, served.running, served.owner, served.alice
-
-
-def successor_of_alice(config):
-    out = config.directory / "callers/owner"
-    for each in out.glob("alice-*"):
-        each.unlink()
-    init.issue_certificate(config.directory, "owner", "alice", out, now=int(time.time()) + 1, replace=True)
-    return Caller(config, "owner", "alice")
 
 
 async def test_an_open_upload_replaces_no_bundle_after_a_withdrawal(running, owner, alice):

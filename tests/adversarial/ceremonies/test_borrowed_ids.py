@@ -9,13 +9,13 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.transitions.requests import Requests
-from tests.adversarial.promises import test_epochs_in_the_ledger
-from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, epochs
 from tests.support.ceremonies import Destroy, Make, Rebuild, approve, refused
+from tests.support.keys.epochs import DAY, committee, epochs, five
 from tests.support.scenes import transitions
 from tests.support.scenes.changes import ask, enter, show
 
-committee, five = test_epochs_in_the_ledger.committee, test_epochs_in_the_ledger.five
+__all__ = ["committee", "five"]
+
 UNSIGNED = {"ordered_by": OrderedBy.POLICY}
 
 

@@ -8,24 +8,16 @@ import pytest
 
 from keyquorum.admin.operators import revocations
 from keyquorum.admin.operators.drills import Drills
-from keyquorum.admin.operators.lineage import Lineage
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.revocations import Revocation, Revocations
+from keyquorum_core.revocations import Revocations
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
-from tests.adversarial.coordinator.test_nothing_to_change import FIRST, SECOND, coordinator
+from tests.support.keys.drills import following
+from tests.support.logs.revocations import FIRST, SECOND, coordinator
 from tests.support.scenes.changes import enter
 
 __all__ = ["coordinator"]
-
-
-def following(committee, previous, subject, *, lift=False, in_force=None):
-    now, before = int(committee.clock()), previous and peek_bulletin(previous)
-    lineage = Lineage(committee.roster.cluster_id, peek_bulletin(in_force) if in_force else before)
-    signing = {"now": now, "expires_at": now + 3600, "signers": [committee.operator.identity], "lineage": lineage}
-    entry = Revocation("owner", subject, "test", now)
-    return revocations.successor(before, committee.cluster, entry, lift=lift, **signing)[1]
 
 
 @pytest.mark.parametrize("hides_lift_first", [False, True])

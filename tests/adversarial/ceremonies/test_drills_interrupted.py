@@ -6,8 +6,6 @@ import asyncio
 import dataclasses
 import secrets
 import time
-from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -23,13 +21,10 @@ from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_custodian.keystore.records import cannot_give
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_protos.v1 import drills_pb2 as pb
-from tests.support.scenes.drilling import CANARY, DrillScene, drill_documents, open_drills
+from tests.support.keys.drills import scene
+from tests.support.scenes.drilling import CANARY, DrillScene, drill_documents
 
-
-@pytest.fixture
-async def scene(tmp_path: Path) -> AsyncIterator[DrillScene]:
-    async with open_drills(tmp_path) as opened:
-        yield opened
+__all__ = ["scene"]
 
 
 async def nothing(*arguments: Any, **options: Any) -> Any:

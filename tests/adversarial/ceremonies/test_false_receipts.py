@@ -1,7 +1,6 @@
 """One custodian's false receipt does not keep a result from its owner."""
 
 import asyncio
-import shutil
 import time
 
 import pytest
@@ -9,34 +8,12 @@ import pytest
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.server.calls import services
 from keyquorum_custodian.server.calls.release_stream import Answering
-from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.support.client_world import job_folder
-from tests.support.vendor import MEASUREMENT, development_chip
+from tests.support.keys.invented_epochs import worker_of
+from tests.support.keys.live_cluster import connect, older, scene
 
 __all__ = ["older", "scene"]
-
-
-def worker_of(scene, d):
-    c, config = scene.committee, scene.running.config
-    scene.running.caller("worker", "gpu-1")
-    tls = config.directory / "callers/worker/gpu-1"
-    (d / "platform").mkdir(parents=True)
-    (d / "scratch").mkdir()
-    for n, data in {**development_chip().to_files(), "measurement": MEASUREMENT.hex().encode()}.items():
-        (d / "platform" / n).write_bytes(data)
-        (d / "platform" / n).chmod(0o600)
-    for n in ("roster.json", "operators.json"):
-        shutil.copy(c.folder / n, d)
-    (d / "worker.toml").write_text(
-        f'name="gpu-1"\ncluster="demo"\ncoordinator="{config.listen}"\ncoordinator_name="main"\nroster="roster.json"\n'
-        f'operators="operators.json"\ntls_certificate="{tls}-cert.pem"\ntls_key="{tls}-key.pem"\n'
-        f'scratch="{d}/scratch"\n'
-        '[development]\ndir="platform"\n'
-    )
-    return Worker(load_config(d))
 
 
 @pytest.fixture

@@ -23,53 +23,27 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.legacy.epoch_lists import KIND
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.server.calls import description
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
-from tests.adversarial.promises.test_cut_off_custodians import call
-from tests.adversarial.promises.test_keys_as_stated import (
-    ABOUT,
-    call_newest,
-    connect,
-    fails,
-    hide_epoch,
-    next_roster,
-    older,
-    printed,
-)
-from tests.adversarial.promises.test_real_epochs import invent
-from tests.adversarial.promises.test_retired_epochs import Job, pass_time, served
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.client_world import job_folder
 from tests.support.custodian import build_committee
+from tests.support.keys.epochs import call, keep_back_the_list_of, never_got
+from tests.support.keys.invented_epochs import invent
+from tests.support.keys.live_cluster import ABOUT, call_newest, connect, fails, hide_epoch, next_roster, older, printed
+from tests.support.keys.retired_epochs import Job, pass_time, served
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import enter_offers, vouch
 
 __all__ = ["older"]
-
-
-def never_got(scene, key_id, epoch, names=("ch-1", "no-1")):
-    """These custodians are as if they had missed the epoch, or had joined after it."""
-    for node in (scene.committee.nodes[name] for name in names):
-        node.epochs.remove(key_id, epoch)
-        with node.keystore.transaction():
-            node.keystore.change(
-                "DELETE FROM seeds WHERE ceremony_id = ?", node.keystore.epoch(key_id, epoch).ceremony_id
-            )
-            node.keystore.change("DELETE FROM epochs WHERE key_id = ? AND epoch = ?", key_id, epoch)
-            active = "UPDATE epochs SET state = 'active', retired_at = NULL WHERE key_id = ? AND epoch = ?"
-            if node.keystore.newest_epoch(key_id) == node.keystore.epoch(key_id, epoch - 1):
-                node.keystore.change(active, key_id, epoch - 1)
 
 
 def silence(monkeypatch, name="is-1"):
@@ -98,16 +72,6 @@ def hide_key(scene, monkeypatch, key_id):
         return [each for each in await honest(*arguments, **options) if each.key_id != key_id]
 
     monkeypatch.setattr(ceremonies, "keys", keys)
-
-
-def keep_back_the_list_of(monkeypatch, name):
-    honest = Changes.append
-
-    async def append(self, content, **how):
-        if name_of(content).topic != Topic(KIND, name):
-            await honest(self, content, **how)
-
-    monkeypatch.setattr(Changes, "append", append)
 
 
 @pytest.mark.parametrize("honest_list", ["entered", "kept back"])

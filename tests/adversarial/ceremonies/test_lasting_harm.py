@@ -5,56 +5,26 @@ import shutil
 import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.plan import PLAN_TYPE, OrderedBy
+from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.cancellations import Cancellation
-from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.ceremonies import make_checks
 from keyquorum_custodian.drills.faults import faults_of
 from tests.support.ceremonies import Make, Rebuild, refused
-from tests.support.custodian import save_keys
+from tests.support.keys.lasting_harm import by_one, c, cluster, finish
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import enter, let_ledger_decide, show
-from tests.support.scenes.promises import open_committee
+from tests.support.scenes.changes import enter, show
 from tests.support.scenes.transitions import approve, enter_offers, next_roster, vouch
 
+__all__ = ["c"]
+
 POLICY = {"ordered_by": OrderedBy.POLICY}
-
-
-def cluster(folder, size):
-    """The ledger decides, and two of two operators must sign."""
-    with open_committee(folder, size) as (c, _):
-        c.further_operators.append(save_keys(folder, "per", "operator"))
-        let_ledger_decide(c)
-        next_roster(c, operator_threshold=2)
-        for _ in range(2):
-            show(c)
-            enter_offers(c, *c.ids)
-        show(c)
-        finish(Make(c, c.plan("real")))
-        finish(Make(c, c.plan("canary", policy=KeyPolicy(canary=True))))
-        yield c
-
-
-@pytest.fixture
-def c(tmp_path):
-    yield from cluster(tmp_path, 3)
 
 
 @pytest.fixture
 def five(tmp_path):
     yield from cluster(tmp_path, 5)
-
-
-def finish(make):
-    enter(make.committee, make.confirm().certificate)
-    return make
-
-
-def by_one(make):
-    make.envelope = sign_many([make.committee.operator.identity], PLAN_TYPE, make.plan.to_payload())
-    return make
 
 
 def test_one_operator_uses_up_no_numbers_of_a_key_that_is_still_to_come(c):

@@ -18,11 +18,14 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_custodian.server.calls import description
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster, older  # noqa: F401
+from tests.support.keys.erasures import approved
+from tests.support.keys.live_cluster import connect, fails, next_roster, older
+
+__all__ = ["older"]
 
 
 @pytest.fixture
-async def scene(older):  # noqa: F811
+async def scene(older):
     await next_roster(older, oldest_release=RELEASE)
     await older.generate("bird", policy=KeyPolicy(canary=True))
     return older
@@ -39,15 +42,6 @@ async def execute(scene, statement):
 
 async def forget(scene):
     await execute(scene, delete(KeyRow).filter_by(key_id="bird"))
-
-
-async def approved(scene, call):
-    task = asyncio.create_task(call)
-    async with asyncio.timeout(30):
-        while not task.done():
-            scene.approve()
-            await asyncio.wait([task], timeout=0.1)
-    return task.result()
 
 
 async def learn(scene):

@@ -21,26 +21,22 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.ceremonies.steps import Steps
 from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestResponse
 from keyquorum_protos.v1.restoration_pb2 import ChallengeResponse, VouchResponse
 from keyquorum_runtime.system import loops
 from keyquorum_runtime.waiting import end_tasks
-from tests.adversarial.ceremonies.test_misled_coordinator import describe_more, probe
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, printed, scene
-from tests.adversarial.promises.test_real_epochs import invent
-from tests.adversarial.reports.test_earlier_quorums import grow
 from tests.support.client_world import job_folder
-from tests.support.custodian import TWO_OF_THREE, build_committee
-from tests.support.scenes.ceremony_scene import open_scene, refusal
+from tests.support.keys.earlier_quorums import grow
+from tests.support.keys.invented_epochs import invent
+from tests.support.keys.live_cluster import connect, next_roster, older, printed, scene
+from tests.support.keys.lying_custodians import LIAR, NO, describe_more, destroy, four, probe, refuses, until
+from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["older", "scene"]
+__all__ = ["four", "older", "scene"]
 
 FOREVER = Tending.forever
-LIAR = "ch-1"
-NO = StateError(Reason.STATE, "no")
 MY_ADMIN = StateError(Reason.APPROVAL, "my admin must approve")
 
 
@@ -74,23 +70,6 @@ def describes(monkeypatch, **fields):
     answers(monkeypatch, "stub", Describe=describe)
 
 
-def refuses(monkeypatch, step, error, who=LIAR):
-    honest = getattr(Steps, step)
-
-    async def lie(self, *arguments, **options):
-        if self._seat.me == who:
-            raise error
-        return await honest(self, *arguments, **options)
-
-    monkeypatch.setattr(Steps, step, lie)
-
-
-async def until(holds):
-    async with asyncio.timeout(20):
-        while not holds():  # noqa: ASYNC110 - the coordinator has no event for it
-            await asyncio.sleep(0.05)
-
-
 async def lose(scene, name):
     """The custodian loses an epoch. Returns a function that says whether it has it again."""
     await scene.generate("zebra", policy=KeyPolicy(canary=True))
@@ -99,12 +78,6 @@ async def lose(scene, name):
     faults_of(victim).inject("ab" * 16, "zebra", "lost", seconds=1)
     await probe(scene)
     return lambda: victim.keystore.epoch("zebra", 1) is not None
-
-
-async def destroy(scene, key_id, epoch):
-    task = asyncio.create_task(scene.run(await scene.plan(Kind.DESTROY, key_id, epoch)))
-    await until(lambda: scene.approve() or task.done())
-    await task
 
 
 async def resume(scene):
@@ -121,19 +94,6 @@ async def forget_epochs(scene):
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     monkeypatch.setattr(driver, "APPROVAL_POLL", 0.1)
-
-
-@pytest.fixture
-async def four(tmp_path, monkeypatch):
-    """With "2 of 4", honest co-holders have all seeds."""
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
-    names = [("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("se-1", "SE")]
-    async with open_scene(build_committee(tmp_path / "custodians", names, TWO_OF_THREE), tmp_path / "co") as scene:
-        await scene.generate()
-        async with connect(scene) as client:
-            (await client.data_key("key-1", **ABOUT)).close()
-        await next_roster(scene, oldest_release=RELEASE)
-        yield scene
 
 
 async def test_the_real_certificate_is_learned_after_a_forged_one(scene, monkeypatch):

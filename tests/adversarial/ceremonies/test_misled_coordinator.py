@@ -1,7 +1,6 @@
 """One custodian lies to an honest coordinator about epochs and their numbers."""
 
 import asyncio
-import secrets
 
 import pytest
 from sqlalchemy import delete
@@ -19,29 +18,13 @@ from keyquorum_custodian.ceremonies.steps import Steps
 from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_custodian.server.calls import description, services
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from tests.adversarial.ceremonies.test_lasting_harm import by_one, c
-from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
 from tests.support.ceremonies import Make, refused
 from tests.support.custodian import save_keys
+from tests.support.keys.lasting_harm import by_one, c
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.lying_custodians import describe_more, probe
 
 __all__ = ["c", "older", "scene"]
-
-
-def describe_more(monkeypatch, liar, more):
-    honest = description._describe
-
-    def describe(node, keys, digest):
-        if node is liar and digest:
-            keys = [pb.KeyEpoch(key_id=h.key_id, epoch=h.epoch, state=h.state) for h in node.epochs.all()] + more
-            digest = secrets.token_hex(8)
-        return honest(node, keys, digest)
-
-    monkeypatch.setattr(description, "_describe", describe)
-
-
-async def probe(scene):
-    for link in scene.running.server.fanout.links.values():
-        await link.probe()
 
 
 async def test_invented_epochs_stop_no_repair(older, monkeypatch):

@@ -8,11 +8,11 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.owners import test_transfers
 from tests.support.ceremonies import refused
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes.changes import enter
 
-template, scene = test_transfers.template, test_transfers.scene
+__all__ = ["scene", "template"]
 
 
 def tell(scene, change, keys):

@@ -11,8 +11,8 @@ from keyquorum_custodian.keystore.rekey import reseal
 from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
-from tests.adversarial.ledger.test_continuations import GRANT, withdrawal
 from tests.support.ceremonies import Make, derived, refused
+from tests.support.logs.continuations import GRANT, withdrawal
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.scenes.changes import enter, let_ledger_decide, show
 from tests.support.scenes.promises import open_committee

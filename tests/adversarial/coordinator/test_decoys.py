@@ -21,10 +21,10 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse, KnownOwner
-from tests.adversarial.transitions.test_overlapping_commands import delay
 from tests.support.agents import describe
 from tests.support.ceremonies import refused
 from tests.support.cluster import KEY
+from tests.support.keys.held_requests import delay
 from tests.support.lies.liar import Lie
 from tests.support.lies.scenes.common import RESEARCH, text_file, with_approvals
 from tests.support.lies.scenes.keys import order_erasure

@@ -25,8 +25,8 @@ from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.release.protocol import Leaf
-from tests.adversarial.coordinator.test_monitors_kept_behind import AHEAD, BEHIND, EARLIER, JOB
 from tests.support.client_world import the_world
+from tests.support.logs.monitors import AHEAD, BEHIND, EARLIER, JOB
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import serve
 

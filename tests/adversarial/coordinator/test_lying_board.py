@@ -22,17 +22,14 @@ from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum.cluster.profile import load_profile
 from keyquorum_coordinator.api.certificates import Callers, load_authority
-from keyquorum_core.attestation.development import DevelopmentVendor
 from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.joining.request import PARTS
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Operator, sign_roster
-from keyquorum_custodian.enrolment import initialise
 from keyquorum_custodian.node import open_node
 from keyquorum_gpu_worker import config as worker_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
@@ -41,48 +38,12 @@ from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.tls.certificates import new_request
 from tests.support.board import PASSPHRASE, Scene
+from tests.support.boards.lying_board import called, founded, key_of, made
 from tests.support.fakes.fake_issuer import Issuer
-from tests.support.vendor import known_rsa_keys
+
+__all__ = ["called", "founded", "made"]
 
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
-MEMBERS = {"per": "operator", "alice": "owner", "gpu-1": "worker"} | dict.fromkeys(
-    ("ch-1", "de-1", "is-1"), "custodian"
-)
-
-
-@pytest.fixture(scope="module")
-def made(tmp_path_factory):
-    """Folders after the telephone calls (``called``), and after the first signatures (``founded``)."""
-    root = tmp_path_factory.mktemp("board")
-    with known_rsa_keys():
-        vendor = DevelopmentVendor.create(now=int(time.time()))
-    with pytest.MonkeyPatch.context() as patch:
-        for function in (initialise, save_keys):
-            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 20})
-        patch.setattr(DevelopmentVendor, "create", lambda now: vendor)
-        patch.setattr("keyquorum_runtime.system.process.harden", lambda: None)
-        with Scene(root / "founded").serving() as scene:
-            scene.join("operator", "olga", "--first")
-            scene.coordinator("trust", scene.request("olga").words)
-            for name, role in MEMBERS.items():
-                assert "operators are needed" in scene.join(role, name)
-                JoiningStore(scene.root / name).trust(scene.request("olga"))
-            shutil.copytree(scene.root, root / "called")
-            scene.agree()
-            scene.deliver("ch-1")
-        yield root
-
-
-@pytest.fixture
-def called(made, tmp_path):
-    with Scene(shutil.copytree(made / "called", tmp_path / "scene")).serving() as scene:
-        yield scene
-
-
-@pytest.fixture
-def founded(made, tmp_path):
-    with Scene(shutil.copytree(made / "founded", tmp_path / "scene")).serving() as scene:
-        yield scene
 
 
 @contextmanager
@@ -90,10 +51,6 @@ def refused(reason, text=None):
     with pytest.raises(KeyquorumError, match=text) as caught:
         yield
     assert caught.value.reason is reason
-
-
-def key_of(scene, name):
-    return unlock(scene.root / name / f"{name}.key.json", "operator", name, PASSPHRASE).identity
 
 
 def exchange(scene, true, false):

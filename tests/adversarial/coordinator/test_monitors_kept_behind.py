@@ -13,12 +13,9 @@ import pytest
 
 from keyquorum.cli import run
 from keyquorum_core.release.protocol import Leaf
+from tests.support.logs.monitors import AHEAD, BEHIND, EARLIER, JOB, WATCH
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog
-
-BEHIND, AHEAD = ("ch-1", "de-1", "de-2"), "fr-1"
-JOB, EARLIER = "a" * 26, [b"leaf %d" % n for n in range(5)]
-WATCH = ("audit", "watch", "--once", "--key", "demo", "--state")
 
 
 @pytest.fixture

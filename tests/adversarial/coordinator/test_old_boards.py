@@ -12,10 +12,10 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
 from keyquorum_runtime.tls.tls_files import TlsFiles
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import OPERATORS, agree, key_of, owners_at, stated_by
+from tests.support.boards.founded import OPERATORS, agree, founded, key_of, owners_at, scene, stated_by
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
+
 
 BOTH = ["research", "medical"]
 

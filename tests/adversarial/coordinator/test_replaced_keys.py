@@ -1,50 +1,27 @@
 """Operators have replaced a custodian's stolen keys. Its old card, offer or request must not bring them back."""
 
 import asyncio
-import time
 from contextlib import nullcontext
 from dataclasses import replace
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offers
-from keyquorum.admin.operators.rosters import change_roster, follow_profile
+from keyquorum.admin.operators.rosters import follow_profile
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import EnrolmentCard, make_card, peek_roster
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_runtime.joining.memory import MEMORY
 from keyquorum_runtime.tls.certificates import self_signed
-from tests.adversarial.custodians.test_replayed_cards import Offering
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import DAY, OPERATORS, key_of
 from tests.support.board import Scene
+from tests.support.boards import founded as hidden
+from tests.support.boards.cards import Offering
+from tests.support.boards.founded import DAY, OPERATORS, founded, scene
+from tests.support.boards.replaced_keys import theft
 from tests.support.ceremonies import refused
 
-founded, scene = hidden.founded, hidden.scene
-
-
-@pytest.fixture
-def theft(scene):
-    """The second roster gives ch-1 new keys. No profile has followed it yet."""
-    scene.inbox("olga").view()
-    first, now = scene.board.register.chain[0], int(time.time())
-    scene.join("custodian", "ch-1", folder="new")
-    second = change_roster(
-        first.roster,
-        issued_at=now,
-        expires_at=now + 365 * DAY,
-        cards=[scene.request("new").parts["card"]],
-        signers=[key_of(scene, each) for each in OPERATORS[:2]],
-    )
-    with scene.custodian("ch-1") as node:
-        stolen = node.keystore.identity()
-
-    def card(at, **changes):
-        return make_card(EnrolmentCard("demo", replace(first.roster.custodian("ch-1"), **changes), at), stolen)
-
-    return SimpleNamespace(first=first, second=second, card=card, now=now, profile=scene.root / "olga" / "profile.toml")
+__all__ = ["founded", "scene", "theft"]
 
 
 @pytest.mark.parametrize("knows_first", [True, False])

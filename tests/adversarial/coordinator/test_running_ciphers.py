@@ -8,10 +8,13 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, older, scene  # noqa: F401
+from tests.support.client_world import job_folder
+from tests.support.keys.live_cluster import ABOUT, connect, fails, older, scene
+
+__all__ = ["older", "scene"]
 
 
-async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_its_own(scene, monkeypatch):  # noqa: F811
+async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_its_own(scene, monkeypatch):
     readings, reading = [], Changes._reading  # each one follows the roster that a quorum states
 
     async def counted(*given):
@@ -31,7 +34,7 @@ async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_
 
 
 @pytest.mark.parametrize("work", ["job", "sealed file"])
-async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(scene, tmp_path, work):  # noqa: F811
+async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(scene, tmp_path, work):
     await scene.run(await scene.plan(Kind.ROTATE))
     async with connect(scene) as client:
         session = client._session
@@ -44,7 +47,7 @@ async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(s
         assert error.message == "the roster has expired"
 
 
-async def test_a_running_client_opens_no_sealed_file_after_the_end_of_its_roster(scene, tmp_path):  # noqa: F811
+async def test_a_running_client_opens_no_sealed_file_after_the_end_of_its_roster(scene, tmp_path):
     """Whoever has stolen a quorum's keys can state that a stranger may seal for the owner."""
     await scene.run(await scene.plan(Kind.ROTATE))
     async with connect(scene) as client:
@@ -55,7 +58,7 @@ async def test_a_running_client_opens_no_sealed_file_after_the_end_of_its_roster
         assert error.message == "the roster has expired"
 
 
-async def test_it_believes_no_statement_after_the_end_of_its_roster(scene):  # noqa: F811
+async def test_it_believes_no_statement_after_the_end_of_its_roster(scene):
     """Thieves of a quorum's old keys could name their own identity for a grant, or for the code of a request."""
     async with connect(scene) as client:
         session = client._session

@@ -10,7 +10,6 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum.jobs.services.methods import ServiceMethods
 from keyquorum.jobs.services.record import ServiceRecord
-from keyquorum_coordinator.api.access import JobRequests
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import TopicState
@@ -19,26 +18,16 @@ from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import RELEASE
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator, revoke
-from tests.adversarial.promises import test_epochs_in_the_ledger
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster
-from tests.adversarial.reports.test_after_growth import on_wire
-from tests.adversarial.transitions.test_overlapping_commands import delay
-from tests.integration.worker import test_inherited_services
-from tests.support.agents import describe
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.epochs import committee, five
+from tests.support.keys.held_requests import delay
+from tests.support.keys.live_cluster import connect, fails, next_roster, older
+from tests.support.logs.revocations import Coordinator, revoke
+from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import approve, continue_log, knowing_decided, vouch, withhold_decisions
 
-older, owners = test_inherited_services.older, test_inherited_services.owners
-committee, five = test_epochs_in_the_ledger.committee, test_epochs_in_the_ledger.five
-TERMS = {"key": "key-1", "until": "1h"}
-
-
-@pytest.fixture
-def folder(tmp_path, monkeypatch):
-    """The coordinator stores this service without a look at the policies."""
-    monkeypatch.setattr(JobRequests, "require_releasable", AsyncMock())
-    return describe(tmp_path / "model", "model")
+__all__ = ["committee", "five", "folder", "older", "owners"]
 
 
 def show_only(monkeypatch, subject):

@@ -1,43 +1,16 @@
 """Changes that have enough signatures, but are void in the ledger, or have another place in a continued log."""
 
-import asyncio
-from contextlib import suppress
 from dataclasses import replace
-from types import SimpleNamespace
 
 from keyquorum_coordinator.board.hosting import _Delivery
 from keyquorum_coordinator.jobs.policy import install_document
-from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, MEMBERS, Document
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import agree, key_of, owners_at
-from tests.adversarial.promises import test_status_agrees as status
+from tests.support.boards.founded import agree, founded, key_of, owners_at, scene
+from tests.support.boards.misleading_documents import hand_over, successor
+from tests.support.keys.status import world
 
-founded, scene, world = hidden.founded, hidden.scene, status.world
-
-
-def successor(scene, last, version):
-    """quinn signed this while ``last`` was in force. per can complete it at any time."""
-    made = replace(last.content, version=version, replaces=last.digest, expires_at=last.expires_at + 1)
-    return Document.peek(sign_bulletin(made, [key_of(scene, "per"), key_of(scene, "quinn")]))
-
-
-def hand_over(scene, document, *, decided=True):
-    """Gives a document to an honest coordinator."""
-
-    async def enter(envelope):
-        scene.enter(envelope)
-
-    async def settle(envelope):
-        if not decided:
-            raise UnavailableError(Reason.LEDGER_UNWITNESSED, "not yet")
-        with scene.custodian("ch-1") as node:
-            return node.changes.index_of(peek_bulletin(envelope).digest) is not None
-
-    server = SimpleNamespace(changes=SimpleNamespace(enter=enter, settle=settle))
-    with suppress(KeyquorumError):
-        asyncio.run(_Delivery(scene.board)._deliver(document, server))
+__all__ = ["founded", "scene", "world"]
 
 
 def deliver(scene, policy, *, decided=True):

@@ -16,8 +16,8 @@ from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.workloads import COORDINATOR, audience, custodian_audience, sealing_info
 from keyquorum_custodian.trust.owners import add_owner
-from tests.adversarial.owners.test_delegates import NOW, Team
 from tests.support.custodian import save_keys
+from tests.support.rights.teams import NOW, Team
 from tests.support.scenes.changes import enter, owners_change
 
 SLOT = {"slots": bytes(24), "leaf": {"slots": 1}}

@@ -12,7 +12,9 @@ from keyquorum.admin.inbox.completion import Completion
 from keyquorum.cluster import held_epochs
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_custodian.server.calls import description
-from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene  # noqa: F401
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
+
+__all__ = ["older", "scene"]
 
 LIAR = "no-1"
 LIES = {
@@ -22,7 +24,7 @@ LIES = {
 }
 
 
-async def with_a_new_rule(scene, monkeypatch, **claims):  # noqa: F811
+async def with_a_new_rule(scene, monkeypatch, **claims):
     """The status, and what ``cluster apply --wait`` awaits, if the coordinator claims this of the epoch."""
     await next_roster(scene, rule={"at_least": 3})
     reporter, roster, inbox = scene.running.server.status_reporter, scene.committee.roster, Mock()
@@ -45,7 +47,7 @@ async def with_a_new_rule(scene, monkeypatch, **claims):  # noqa: F811
 
 
 @pytest.mark.parametrize("lie", LIES)
-async def test_an_invented_epoch_does_not_make_a_key_look_ready(scene, monkeypatch, lie):  # noqa: F811
+async def test_an_invented_epoch_does_not_make_a_key_look_ready(scene, monkeypatch, lie):
     """With the new rule, ``key-1`` needs a renewal, and the honest custodians alone are no quorum."""
     honest_list = description._epoch_list
 
@@ -62,7 +64,7 @@ async def test_an_invented_epoch_does_not_make_a_key_look_ready(scene, monkeypat
     assert (status.healthy, "key-1" in awaited, believed) == (False, True, [])
 
 
-async def test_unreadable_terms_do_not_hide_the_epoch_that_an_honest_custodian_lists(scene, monkeypatch):  # noqa: F811
+async def test_unreadable_terms_do_not_hide_the_epoch_that_an_honest_custodian_lists(scene, monkeypatch):
     """The liar is first in the roster, and only one other custodian holds the key, as after a change of custodians."""
     honest_list, (liar, _, newcomer) = description._epoch_list, (each.id for each in scene.committee.roster.custodians)
 
@@ -79,7 +81,7 @@ async def test_unreadable_terms_do_not_hide_the_epoch_that_an_honest_custodian_l
     assert ([key.state for key in status.keys], status.healthy, awaited[:15]) == (["active"], False, "renew key key-1")
 
 
-async def test_a_client_does_not_compute_the_rules_that_a_liar_invents(scene, monkeypatch):  # noqa: F811
+async def test_a_client_does_not_compute_the_rules_that_a_liar_invents(scene, monkeypatch):
     """Each rule can cost a second and megabytes, and a list has room for thousands. The coordinator is honest."""
     honest_list, load = description._epoch_list, Mock(wraps=held_epochs.load_quorum_document)
 

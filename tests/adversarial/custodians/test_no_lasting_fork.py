@@ -9,8 +9,11 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server import launch
 from keyquorum_custodian.transitions import rosters
-from tests.adversarial.ledger.test_continuations import last
-from tests.adversarial.ledger.test_roster_decisions import (  # noqa: F401
+from tests.support.ceremonies import refused
+from tests.support.custodian import new_roster
+from tests.support.ledger import MemoryLog
+from tests.support.logs.continuations import last
+from tests.support.logs.roster_decisions import (
     CORRUPT,
     DECEIVED,
     five,
@@ -21,9 +24,7 @@ from tests.adversarial.ledger.test_roster_decisions import (  # noqa: F401
     withdrawal,
     withhold,
 )
-from tests.support.ceremonies import refused
-from tests.support.custodian import new_roster
-from tests.support.ledger import MemoryLog
+from tests.support.logs.witnesses import reopen, with_witness
 from tests.support.scenes.changes import ask
 from tests.support.scenes.transitions import (
     add_witness,
@@ -35,19 +36,7 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-# ruff: noqa: F811
-
-
-def with_witness(committee):
-    witnesses = (add_witness(committee),)
-    next_roster(committee, witnesses=witnesses)
-    vouch(committee, keys=["w1"])
-    return witnesses
-
-
-def reopen(committee):
-    for name in committee.ids:
-        committee.open(name, shown=False)
+__all__ = ["five", "older_five", "three"]
 
 
 def test_a_continuation_that_the_old_log_has_decided_ends_that_log_and_needs_all_custodians(three):

@@ -13,48 +13,19 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice, slots_file
+from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.owners import add_owner
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
-from tests.adversarial.promises.test_epochs_in_the_ledger import by_policy, epochs, notice
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.custodian import save_keys
-from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
-from tests.support.scenes.promises import open_committee
+from tests.support.keys.epochs import by_policy, epochs, notice
+from tests.support.keys.notices import FILE, SLOTS, committee, keeping, tell, undecided, waited
+from tests.support.logs.continuations import continue_with
+from tests.support.scenes.changes import ask, enter, owners_change, show
 from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.transitions import DAY, continue_log, vouch, withhold_decisions
 
-FILE, SLOTS = ("ab" * 32,), (slots_file("alice", "secrets"),)
-
-
-@pytest.fixture
-def committee(tmp_path):
-    with open_committee(tmp_path) as (made, _):
-        let_ledger_decide(made)
-        yield made
-
-
-def tell(committee, change, files, ahead=0, until=0, ends=True):
-    """The coordinator writes the notice's own date into the leaf. With ``ends``, it lets a waiting period end."""
-    committee.clock.now += 1
-    at, owner = committee.clock.now + ahead, committee.owner.identity
-    said = DataNotice("demo", "key-1", 1, "alice", at * 1000, change, files, until)
-    value = Notice(owner="alice", identity=owner.public, notice=said)
-    committee.ledger.enter(owners_change(committee, owner, value, replaces=""), at=at if files == SLOTS else None)
-    show(committee)
-    if said.waits:
-        committee.clock.now += 8 * DAY
-        show(committee)
-        enter(committee, *(waited(committee) if ends else ()))
-
-
-def waited(committee):
-    return [each for node in committee.nodes.values() for each in node.waiting.offers()]
-
-
-def keeping(committee):
-    return {name for name, node in committee.nodes.items() if dependents(node.keystore, "key-1", 1)}
+__all__ = ["committee"]
 
 
 def continue_ledger(committee):
@@ -161,12 +132,6 @@ def test_a_postponement_that_was_only_read_stops_an_erasure_in_a_new_log(committ
     continue_with(committee, changes)
     enter(committee, erasure)
     assert {epochs(committee, name)[0] for name in committee.ids} == {(1, "retired")}
-
-
-def undecided(committee, content):
-    committee.ledger.enter(content)
-    for node in committee.nodes.values():
-        node.witness.update(committee.ledger.update(node.witness.size))
 
 
 def read(committee, change, files, ahead=0, until=0):

@@ -1,31 +1,40 @@
 """A custodian comes back from an old backup or disk. The coordinator tries to use what has ended since."""
 
-import shutil
 from dataclasses import replace
 
 import pytest
 
 from keyquorum_core.changes.agreement import Outcome
-from keyquorum_core.changes.owners import DataSetValue, ListedGrant, Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_custodian.backup.rejoin import Restoration
 from tests.support.ceremonies import Destroy, refused
-from tests.support.custodian import THREE, new_roster
-from tests.support.data_sets import FIVE, Scene
+from tests.support.custodian import new_roster
+from tests.support.data_sets import FIVE
 from tests.support.policies import ALLOW_ALL
+from tests.support.restores.custodians import (
+    ME,
+    bring_back,
+    copy_disk,
+    listed,
+    offers,
+    reset_disk,
+    restore,
+    revoking,
+    scene,
+    withdrawal,
+)
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import ask, enter, let_ledger_decide, show
 from tests.support.scenes.transitions import (
     DAY,
     approve,
-    asked,
     continue_log,
     enter_offers,
     knowing_decided,
@@ -34,77 +43,7 @@ from tests.support.scenes.transitions import (
 )
 from tests.support.vendor import bulletin
 
-ME = "ch-1"
-
-
-@pytest.fixture
-def scene(tmp_path, request):
-    made = Scene(tmp_path / "cluster", *getattr(request, "param", (THREE, 2)))
-    yield made
-    made.committee.close()
-
-
-def bring_back(scene, backup):
-    """An honest restore up to the testimonies. Returns the call that brings them."""
-    committee = scene.committee
-    missed, envelope = f"rosters/{committee.roster.version}.json", committee.roster_envelope
-    restoring.wreck_and_restore(committee, ME, backup)
-    (committee.directory(ME) / missed).write_bytes(envelope)
-    committee.ledger.enter(committee.roster_envelope)
-    for name in committee.ids:
-        committee.open(name, shown=False)
-    offers(committee)  # a coordinator can ask for them before it shows the ledger
-    vouch(committee)
-    scene.node = committee.nodes[ME]
-    approve(scene.node, "restore")
-    nonce, _ = scene.node.restoration.challenge()
-    return lambda: scene.node.restoration.vouch(nonce, restoring.all_say(committee, ME, nonce))
-
-
-def restore(scene, backup):
-    """An honest restore, with all approvals and testimonies."""
-    committee = scene.committee
-    bring_back(scene, backup)()
-    for node in committee.nodes.values():
-        if asked(node, "lost-custodian"):
-            approve(node, "lost-custodian")
-    vouch(committee)
-    assert serving(committee) == set(committee.ids)
-    scene.evidence = committee.evidence(scene.worker, Identity.generate())
-    return scene.node
-
-
-def copy_disk(committee, to):
-    committee.nodes.pop(ME).close()
-    shutil.copytree(committee.directory(ME), to)
-    committee.open(ME)
-    return to
-
-
-def reset_disk(committee, copy):
-    committee.nodes.pop(ME).close()
-    shutil.rmtree(committee.directory(ME))
-    shutil.copytree(copy, committee.directory(ME))
-    return committee.open(ME, shown=False)
-
-
-def listed(scene, **limits):
-    committee, hospital = scene.committee, scene.hospital.identity
-    grant = scene.grant(to_identity=committee.owner.identity.public.fingerprint, listed=True, **limits)
-    about, grants = {"owner": "hospital", "identity": hospital.public}, (ListedGrant.of(Grant.peek(grant)),)
-    value = DataSetValue(**about, name="cohort", digest=scene.header.digest, grants=grants)
-    enter(committee, owners_change(committee, hospital, value))
-    return grant
-
-
-def withdrawal(scene, grant):
-    hospital = scene.hospital.identity
-    ending = Withdrawal(owner="hospital", identity=hospital.public, ends=(Grant.peek(grant).id,))
-    return owners_change(scene.committee, hospital, ending)
-
-
-def offers(committee):
-    return [content for node in committee.nodes.values() for each in node.changes.offers for content in each()]
+__all__ = ["scene"]
 
 
 # -- backups -----------------------------------------------------------------------------------------------------------
@@ -124,14 +63,6 @@ def test_a_restored_custodian_serves_the_grants_in_force_and_no_others(scene, ma
     for grant in (revoked, replaced):
         scene.refuses(scene.request(grant=grant), "REVOKED")
     assert node.gate.release(scene.request(grant=present)).custodian == ME
-
-
-def revoking(committee, version, *owners, replaces=""):
-    """The operators' list. It is a change once the roster has a cluster id."""
-    now, about = committee.clock.now, {"cluster_id": committee.roster.cluster_id, "replaces": replaces}
-    entries = [{"target": "owner", "subject": each, "reason": "test", "at": 1} for each in owners]
-    made = Bulletin("demo", "revocations", version, now, now + DAY, {"revoked": entries, "lifted": []}, **about)
-    return sign_bulletin(made, [committee.operator.identity])
 
 
 def install(committee, document):

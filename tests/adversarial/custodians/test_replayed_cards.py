@@ -2,7 +2,6 @@
 
 import time
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -11,21 +10,9 @@ from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.operators.roster import EnrolmentCard, make_card
-from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_runtime.tls.certificates import self_signed
+from tests.support.boards.cards import Offering
 from tests.support.custodian import build_committee
-
-
-class Offering:
-    """A connection to a coordinator that offers one card."""
-
-    certificates = SimpleNamespace(ListOffers=None)
-
-    def __init__(self, card):
-        self.card = card
-
-    async def unary(self, method, request):
-        return pb.ListOffersResponse(cards=[self.card])
 
 
 async def test_only_a_later_certificate_is_offered_or_accepted(tmp_path):

@@ -13,21 +13,20 @@ from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, s
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.server import serve
 from keyquorum_custodian.trust.roster_files import read_next
-from tests.adversarial.custodians.test_no_lasting_fork import reopen, with_witness
-from tests.adversarial.ledger.test_continuations import last
-from tests.adversarial.ledger.test_roster_decisions import (  # noqa: F401
+from tests.support.ceremonies import refused
+from tests.support.custodian import build_committee, new_roster
+from tests.support.logs.continuations import last
+from tests.support.logs.roster_decisions import (
     CORRUPT,
     DECEIVED,
     five,
     later,
     older_five,
     three,
-    with_new_operator,
     withdrawal,
     withhold,
 )
-from tests.support.ceremonies import refused
-from tests.support.custodian import build_committee, new_roster
+from tests.support.logs.witnesses import reopen, with_witness
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import let_ledger_decide
@@ -44,7 +43,7 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-# ruff: noqa: F811
+__all__ = ["five", "older_five", "three"]
 
 
 def after(roster, **changes):

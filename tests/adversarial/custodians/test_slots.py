@@ -7,7 +7,7 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.changes.owners import CipherValue, Notice, kept
+from keyquorum_core.changes.owners import Notice, kept
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.parts import DataInput
@@ -23,6 +23,7 @@ from tests.support import policies
 from tests.support.ceremonies import Make
 from tests.support.ceremonies import refused as stopped
 from tests.support.custodian import build_committee
+from tests.support.jobs.releases import oldest
 from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.gate import Clock, refused
 from tests.support.scenes.promises import open_committee
@@ -181,12 +182,6 @@ def test_a_policy_can_limit_the_slots_of_a_request(five, count, allowed):
     engine = policies.engine('@id("few") permit (principal, action, resource is Job) when { resource.slots <= 2 };')
     asked = replace(policies.release(), resource=JobFacts.of(slot_request(five, count)).entity)
     assert engine.decide(asked).permitted is allowed
-
-
-def oldest(committee, epoch):
-    owner = committee.owner
-    value = CipherValue(owner=owner.name, identity=owner.identity.public, key_id="key-1", name="secrets", oldest=epoch)
-    return owners_change(committee, owner.identity, value)
 
 
 def test_a_higher_limit_counts_at_once_and_a_lower_one_when_it_is_decided(three):

@@ -12,26 +12,15 @@ from keyquorum_custodian.offload import at_once, on_the_spot
 from keyquorum_custodian.server import serve
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
-from tests.adversarial.evidence.test_erasures_during_repairs import GIVER, TARGET, prepare
-from tests.adversarial.promises.test_cut_off_custodians import cancel, forbid
-from tests.adversarial.promises.test_epochs_in_the_ledger import committee, epochs, five
 from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.keys.epochs import cancel, committee, epochs, five, forbid
+from tests.support.keys.erasures import GIVER, TARGET, prepare
+from tests.support.keys.held_requests import during
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.changes import enter
 from tests.support.scenes.restoring import enrol
 
 __all__ = ["committee", "five"]
-
-
-def during(name, change):
-    """A ``Work`` that calls ``change`` before the computation with this name."""
-
-    async def work(function, *arguments, **options):
-        if function.__name__ == name:
-            change()
-        return function(*arguments, **options)
-
-    return work
 
 
 def test_a_cancellation_stops_a_gift(five):

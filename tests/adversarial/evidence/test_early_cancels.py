@@ -8,7 +8,7 @@ import pytest
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
-from tests.adversarial.promises.test_keys_as_stated import older, scene
+from tests.support.keys.live_cluster import older, scene
 
 __all__ = ["older", "scene"]
 

@@ -2,40 +2,16 @@
 
 from contextlib import suppress
 
-from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.rebuild import open_gift
-from keyquorum_core.crypto.signing import merge
 from keyquorum_core.derivation import contributions, root
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_custodian.offload import at_once
-from tests.adversarial.promises.test_epochs_in_the_ledger import five
-from tests.support.ceremonies import CONTEXT, Destroy, Make, Rebuild, derived_by_holders, refused
-from tests.support.scenes.changes import enter, show
+from tests.support.ceremonies import CONTEXT, derived_by_holders, refused
+from tests.support.keys.epochs import five
+from tests.support.keys.erasures import CORRUPT, GIVER, TARGET, erasing_steps, prepare
+from tests.support.scenes.changes import show
 
 __all__ = ["five"]
-
-TARGET, GIVER, CORRUPT = "ch-1", "ch-2", ("jp-1", "no-1")
-
-
-def prepare(five):
-    """A repair of epoch 2, and all consents to its scheduled erasure. No operator signs either."""
-    for _ in range(2):
-        enter(five, Make.rotate(five, "key-1", present=five.ids[1:]).confirm().certificate)
-    five.clock.now += 31 * 86400
-    show(five)
-    by_policy = {"ordered_by": OrderedBy.POLICY}
-    return Rebuild(five, "key-1", 2, TARGET, **by_policy), Destroy(five, "key-1", 2, **by_policy).propose()
-
-
-def erasing_steps(five, name, destroy, during, readers):
-    """This custodian's steps. The erasure is decided while they wait for the computation ``during``."""
-
-    async def work(function, *arguments):
-        if function.__name__ == during:
-            enter(five, merge(list(destroy.consents.values())), names=readers, cosigners=readers)
-        return function(*arguments)
-
-    return five.nodes[name].ceremonies.steps(work)
 
 
 def test_a_later_thief_of_the_targets_keystore_gets_no_erased_seed(five):

@@ -16,8 +16,8 @@ from keyquorum_core.job import manifest as manifests
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import as_claimed
-from tests.adversarial.one_liar.test_receipts_of_two_rosters import Robbed, mixed
 from tests.support.ceremonies import refused
+from tests.support.jobs.older_results import Robbed, mixed
 
 
 @pytest.fixture(scope="module")

@@ -10,10 +10,10 @@ import pytest
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.release.appraisals import Appraisals
-from tests.adversarial.evidence.test_vendors_revocations import NOW, Custodian, scene
 from tests.support import vendor
 from tests.support.vendors import azure, clouds, composite, intel_vendor
 from tests.support.vendors.clouds import BINDING, NONCE
+from tests.support.vendors.collateral import NOW, Custodian, scene
 
 __all__ = ["scene"]
 OUT_OF_DATE = [intel_vendor.tcb_level("OutOfDate")]

@@ -14,16 +14,20 @@ from keyquorum_custodian.operator.backup_files import load_recipient, new_recipi
 from keyquorum_custodian.operator.policy_files import leave_document
 from keyquorum_custodian.release import appraisals
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.adversarial.custodians import test_old_backups_and_disks as disks
-from tests.adversarial.evidence import test_vendors_revocations as revocations
-from tests.adversarial.running.test_what_a_restore_keeps import configure, policy
 from tests.support.custodian import PASSPHRASE
 from tests.support.policies import ALLOW_ALL
+from tests.support.restores import custodians as disks
+from tests.support.restores.custodians import ME, scene
+from tests.support.restores.settings import configure, policy
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.vendors import collateral as revocations
+from tests.support.vendors.collateral import NEWS
+from tests.support.vendors.collateral import scene as vendors
 from tests.support.vendors.vendor_services import appoint
 
-scene, vendors, ME = disks.scene, revocations.scene, disks.ME
+__all__ = ["scene", "vendors"]
+
 FORBID = {"no.cedar": '@id("no") @reason("no") forbid(principal, action, resource);'}
 
 
@@ -60,7 +64,7 @@ def test_a_bundle_that_arrives_during_a_comparison_is_compared_too(vendors, monk
     custodian, compare = revocations.Custodian(vendors), appraisals.check_against
     custodian.refresh()
     shown = vendors.endorsed(vendors.bare)
-    publish, reason = revocations.NEWS["intel key"]
+    publish, reason = NEWS["intel key"]
     publish(vendors.services)
 
     def with_arrival(*arguments):

@@ -1,45 +1,18 @@
 """Neither a host nor the coordinator can make a custodian overlook a vendor's revocation."""
 
-import hashlib
 import json
 from dataclasses import replace
-from unittest.mock import Mock
 
 import pytest
 
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.attestation.inventory import Inventory
-from keyquorum_core.collateral.bundle import CUSTODIANS
 from keyquorum_core.collateral.objections import check_against
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.bulletin import Bulletin
-from keyquorum_custodian.release.appraisals import Appraisals
-from keyquorum_custodian.trust.collateral import KeptCollateral
-from tests.integration.worker.test_collateral import BY, NEWS, NONCE, OPERATOR, SIGNER, WINDOW, scene
-from tests.support.vendors import composite, intel_vendor
+from tests.support.vendors import intel_vendor
+from tests.support.vendors.collateral import NEWS, NOW, OPERATOR, SIGNER, Custodian, scene
 from tests.support.vendors.vendor_services import DAY, appoint
 
 __all__ = ["scene"]
-NOW = composite.NOW
-
-
-class Custodian:
-    """A custodian's real appraisals and collateral, with stand-ins for its keystore and documents."""
-
-    def __init__(self, scene):
-        inventory = Inventory.read(Bulletin("demo", "inventory", 1, 0, 1, composite.inventory_body()))
-        accepted = {"reference-values": scene.reference, "inventory": inventory}
-        bulletins = Mock(get=lambda kind: Mock(value=accepted[kind.name]), upcoming=lambda kind: (), digest=str)
-        windows, keystore = Mock(current_nonces=lambda: {WINDOW: NONCE}), Mock(appraisal=lambda *_: None)
-        self.scene, self.kept = scene, KeptCollateral(scene.path / "kept.json", BY, bulletins, scene.clock)
-        self.appraisals = Appraisals(bulletins, "ch-1", windows, keystore, Mock(), (), self.kept)
-
-    def refresh(self):
-        assert self.scene.refresh(force=True).problems == {}
-        self.kept.take(self.scene.envelope(CUSTODIANS))
-
-    def appraise(self, shown):
-        return self.appraisals.appraise(shown, hashlib.sha256(shown).digest(), ["tdx"], int(self.scene.now))
 
 
 def intel_lists(pck_age):

@@ -12,16 +12,15 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.job.data_notice import DataNotice, slots_file
-from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
 from keyquorum_core.operators.roster import ROSTER_TYPE_3
-from tests.adversarial.floods.test_invented_rules import edited, large_certificate
-from tests.adversarial.ledger.test_lying_offers import QUOTA, scene
-from tests.adversarial.transitions.test_reports_have_a_quota import enter as report
 from tests.support.custodian import build_committee
+from tests.support.logs.large_contents import edited, large_certificate, strangers_transfer
+from tests.support.logs.large_contents import enter as report
+from tests.support.logs.lying_offers import QUOTA, scene
 from tests.support.scenes.changes import enter, let_ledger_decide
 
 __all__ = ["scene"]
@@ -33,13 +32,6 @@ def committee(tmp_path):
     let_ledger_decide(made)
     yield made
     made.close()
-
-
-def strangers_transfer(committee):
-    stranger = Identity.generate()
-    name = "x" + stranger.public.fingerprint[:12]
-    change = Transfer(name, stranger.public, name, "ab" * 32).change(committee.roster, int(committee.clock()))
-    return sign_bulletin(change, [stranger])
 
 
 def test_strangers_transfers_do_not_slow_each_later_change(committee, monkeypatch):

@@ -13,7 +13,7 @@ import pytest
 from keyquorum_coordinator.ledger.restoring import confirmation
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestResponse
-from tests.adversarial.jail.test_paths_outside import SERVICE, with_namespaces
+from tests.support.jobs.bench import SERVICE, with_namespaces
 
 COPYING = """
 import os, pathlib, sys

@@ -15,13 +15,16 @@ from keyquorum_custodian.server.calls import restore
 from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest, Question
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
-from tests.adversarial.callers.test_replaced_headers import announce, connect, older, owners, scene
-from tests.adversarial.callers.test_services_under_three_rules import change_rule, model, rewrap
-from tests.adversarial.evidence.test_changes_during_calls import committee, during, five
-from tests.adversarial.evidence.test_erasures_during_repairs import GIVER, erasing_steps, prepare
-from tests.adversarial.notices.test_notices_at_bad_times import notice
-from tests.adversarial.reports.test_earlier_quorums import approved
 from tests.support.ceremonies import refused
+from tests.support.jobs.changed_rules import change_rule, model, rewrap
+from tests.support.keys.earlier_quorums import approved
+from tests.support.keys.epochs import committee, five
+from tests.support.keys.erasures import GIVER, erasing_steps, prepare
+from tests.support.keys.held_requests import during
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.notices import notice
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import announce
 from tests.support.scenes.changes import enter
 from tests.support.scenes.restoring import KEY
 from tests.support.vendors.vendor_services import appoint

@@ -14,9 +14,9 @@ from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
-from tests.adversarial.floods.test_costly_contents import strangers_transfer
-from tests.adversarial.ledger.test_lying_offers import scene as coordinator
-from tests.adversarial.owners.test_transfers import scene, template
+from tests.support.logs.large_contents import strangers_transfer
+from tests.support.logs.lying_offers import scene as coordinator
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD
 

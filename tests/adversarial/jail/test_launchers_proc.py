@@ -9,10 +9,11 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail.runner import run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
 from keyquorum_gpu_worker.jail.specification import choose_user
-from tests.adversarial.owners.test_job_environment import bench, folder, with_namespaces  # noqa: F401
+from tests.support.jobs.bench import bench, folder, with_namespaces
 from tests.support.software import docker_archive, image_config, link, shell_layer, tar, write
 
-# ruff: noqa: F811
+__all__ = ["bench", "folder"]
+
 
 CHMOD = Path("/bin/chmod").read_bytes()
 

@@ -10,24 +10,13 @@ import pytest
 
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import namespaces
 from keyquorum_gpu_worker.jail.runner import run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base, measure
 from keyquorum_gpu_worker.jail.served_files import stand_ins
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
+from tests.support.jobs.bench import SERVICE, with_namespaces
 
-with_namespaces = pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")
 BASE = choose_base(None)
-SERVICE = """
-import dataclasses, json, sys
-from keyquorum_gpu_worker.agent.keeper import ConfinedCommand, Folder, start_keeper
-folder = Folder.private()
-(folder.files / "code").mkdir(parents=True)
-command = ConfinedCommand(["/bin/sh", "-c", sys.argv[1]], {}, str(folder.files), [], [], None, [], True)
-with start_keeper(folder, for_command=True) as keeper, keeper.makefile("rw") as lines:
-    print(json.dumps({"command": dataclasses.asdict(command)}), file=lines, flush=True)
-    lines.read()
-"""
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import subprocess
 import sys
 import time
 
-from tests.adversarial.jail.test_paths_outside import SERVICE, with_namespaces
+from tests.support.jobs.bench import SERVICE, with_namespaces
 
 
 @with_namespaces

@@ -9,11 +9,11 @@ import pytest
 
 from keyquorum import Reason
 from keyquorum_gpu_worker.jail.scratch import measure
-from tests.adversarial.jail.test_paths_outside import SERVICE, with_namespaces
-from tests.e2e.data.test_clean_room import room, running  # noqa: F401
 from tests.support.ceremonies import refused
+from tests.support.jobs.bench import SERVICE, with_namespaces
+from tests.support.rights.clean_room import room, running
 
-# ruff: noqa: F811
+__all__ = ["room", "running"]
 
 
 @with_namespaces

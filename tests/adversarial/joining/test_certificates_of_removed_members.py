@@ -1,52 +1,21 @@
 """A removal from the list of members ends a certificate, whatever the board remembers."""
 
 import shutil
-import time
-from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
-from keyquorum_coordinator.api.certificates import Callers
-from keyquorum_coordinator.board.hosting import _Delivery
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_protos.v1.board_pb2 import BoardPass
 from keyquorum_runtime.joining.member import Member
-from keyquorum_runtime.rpc.guard import Peer
-from keyquorum_runtime.tls.certificates import new_request
-from tests.adversarial.coordinator.test_void_and_moved_changes import hand_over, successor
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import key_of
 from tests.support.board import Scene
+from tests.support.boards.certificates import admit_pool, agree, is_admitted, mallory, new_board, replica
+from tests.support.boards.founded import founded, key_of, scene
+from tests.support.boards.misleading_documents import hand_over, successor
 
-founded, scene = hidden.founded, hidden.scene
-
-
-def agree(scene, **declared):
-    hidden.agree(scene, classifications=["research", "medical"], **declared)
-
-
-def admit_pool(scene):
-    scene.join("worker", "pod", "--pool")
-    agree(scene, workers={"pod": {"words": scene.request("pod").words, "replicas": 2, "region": "eu"}})
-
-
-def replica(scene):
-    issued = Member(scene.root / "pod").board.certify("pod-0", new_request("worker", "pod-0")[1])
-    return Peer("demo", "worker", "pod-0", issued)
-
-
-def mallory(scene):
-    return Peer("demo", "owner", "mallory", Member(scene.root / "mallory").board.certify())
-
-
-def is_admitted(scene, peer):
-    with suppress(RefusedError):
-        Callers(scene.board.config, time.time).admit(peer)
-        return True
-    return False
+__all__ = ["founded", "scene"]
 
 
 @pytest.mark.parametrize("end", ["apply", "forget"])
@@ -125,12 +94,6 @@ def test_the_advice_for_the_last_worker_ends_a_pool(scene):
     assert "under a new name" in refused.value.next_step
     agree(scene, workers={"retired": {"region": "eu", "hardware": {"sev-snp": ["ab" * 64]}}})
     assert not is_admitted(scene, peer)
-
-
-def new_board(scene, folder):
-    _Delivery(scene.board)._install_roster()
-    shutil.copytree(scene.root / "main", folder / "new/main", ignore=shutil.ignore_patterns("joining.db"))
-    return Scene(folder / "new")
 
 
 def test_a_removal_withdraws_a_certificate_although_the_board_lacks_the_request(scene, tmp_path):

@@ -7,21 +7,16 @@ from unittest.mock import AsyncMock
 import pytest
 
 import keyquorum.aio
-from keyquorum.cli import run
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.release.ciphertext import HEADER_BYTES
-from tests.adversarial.joining.test_running_clients import finish_upgrade, program
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, call_newest, connect, fails, next_roster, older, scene
+from tests.support.boards.profiles import finish_upgrade, follow, program
 from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE
+from tests.support.keys.live_cluster import ABOUT, call_newest, connect, fails, next_roster, older, scene
 
 __all__ = ["older", "scene"]
-
-
-def follow(scene, path):
-    assert run(["roster", "follow", str(scene.committee.folder / "roster.json"), f"--profile={path}"]) == 0
 
 
 @pytest.mark.parametrize("history", ["late", "never"])

@@ -10,23 +10,25 @@ from keyquorum_core.backup import testimony
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import KeyquorumError, Reason
-from tests.adversarial.custodians import test_old_backups_and_disks as disks
-from tests.adversarial.custodians.test_old_backups_and_disks import ME, offers
-from tests.adversarial.joining import test_certificates_of_removed_members as members
-from tests.adversarial.joining.test_returns_without_testimonies import hear, return_with
-from tests.adversarial.joining.test_running_clients import program
-from tests.adversarial.joining.test_transitions_in_any_order import copy_profile
-from tests.adversarial.notices import test_older_notices as notices
-from tests.adversarial.operators.test_skipped_documents import body
-from tests.adversarial.promises import test_keys_as_stated as stated
-from tests.adversarial.running.test_runs_after_growth import continued, renewed, run, word
+from tests.support.boards import certificates as members
+from tests.support.boards.founded import founded
+from tests.support.boards.founded import scene as joined
+from tests.support.boards.profiles import copy_profile, program
 from tests.support.ceremonies import Destroy, refused
+from tests.support.keys import live_cluster as stated
+from tests.support.keys.live_cluster import older, scene
+from tests.support.restores import custodians as disks
+from tests.support.restores import older_notices as notices
+from tests.support.restores.custodians import ME, hear, offers, return_with
+from tests.support.restores.custodians import scene as custodians
+from tests.support.restores.skipped_documents import body
+from tests.support.rights.runs_after_growth import continued, renewed, run, word
 from tests.support.scenes import restoring, transfers
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import approve, asked, next_roster, serving, vouch
 
-custodians, founded, joined, older, scene = disks.scene, members.founded, members.scene, stated.older, stated.scene
+__all__ = ["custodians", "founded", "joined", "older", "scene"]
 
 
 def approve_losses(c):

@@ -5,10 +5,10 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.policy.bundle import PolicyBundle
-from tests.adversarial.custodians.test_old_backups_and_disks import ME, restore
-from tests.adversarial.joining.test_reviews_after_an_absence import change, complete, question, scene
+from tests.support.boards.reviews import change, complete, question, scene
 from tests.support.ceremonies import Destroy, Make, Rebuild, refused
 from tests.support.policies import ALLOW_ALL
+from tests.support.restores.custodians import ME, restore
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transitions import DAY, asked, knowing_decided, next_roster, vouch

@@ -16,14 +16,14 @@ from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.trust.owners import add_owner, load_operators
 from keyquorum_protos.v1.board_pb2 import BoardPass
 from keyquorum_runtime.joining.memory import JoiningStore
-from keyquorum_runtime.rpc.guard import Peer
-from tests.adversarial.joining import test_certificates_of_removed_members as members
-from tests.adversarial.joining import test_restored_boards as boards
-from tests.adversarial.ledger.test_hidden_changes import OPERATORS, both_rosters, owners_at
-from tests.adversarial.operators.test_withheld_requests import with_words
 from tests.support.board import PASSPHRASE, command
+from tests.support.boards import certificates as boards
+from tests.support.boards import certificates as members
+from tests.support.boards.certificates import certified
+from tests.support.boards.founded import OPERATORS, both_rosters, founded, owners_at, scene
+from tests.support.boards.hostile_operator import with_words
 
-founded, scene = members.founded, members.scene
+__all__ = ["founded", "scene"]
 
 
 def restore_with_roster(scene, owners, *, release_2=False, lost="lost"):
@@ -89,11 +89,6 @@ def test_joining_again_brings_no_owner_back(scene):
     JoiningStore(scene.root / "ch-1").trust(scene.request("olga"), scene.board.register.roster.digest)
     scene.deliver("ch-1")
     assert owners_at(scene) == ["alice"]
-
-
-def certified(board, scene, folder):
-    memory = JoiningStore(scene.root / folder)
-    return Peer("demo", "owner", memory.request.name, board.certify(BoardPass(ticket=memory.get("ticket"))))
 
 
 @pytest.mark.parametrize("lost", [False, True])

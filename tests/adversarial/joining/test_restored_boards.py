@@ -6,16 +6,12 @@ import pytest
 
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.joining.documents import MEMBERS
-from tests.adversarial.coordinator.test_void_and_moved_changes import hand_over, successor
-from tests.adversarial.joining import test_certificates_of_removed_members as members
-from tests.adversarial.ledger.test_hidden_changes import OPERATORS, stated_by
+from tests.support.boards import certificates as members
+from tests.support.boards.certificates import restore
+from tests.support.boards.founded import OPERATORS, founded, scene, stated_by
+from tests.support.boards.misleading_documents import hand_over, successor
 
-founded, scene = members.founded, members.scene
-
-
-def restore(scene, backup):
-    shutil.copy(backup, scene.board.memory.path)
-    scene.board.learn()
+__all__ = ["founded", "scene"]
 
 
 def void_list(scene, monkeypatch, version):

@@ -11,9 +11,9 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import RELEASE
-from tests.adversarial.custodians.test_old_backups_and_disks import ME, bring_back, listed, offers, scene, withdrawal
 from tests.support.ceremonies import Destroy, refused
 from tests.support.data_sets import FIVE
+from tests.support.restores.custodians import ME, bring_back, hear, listed, offers, return_with, scene, withdrawal
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import ask, enter, let_ledger_decide
 from tests.support.scenes.transitions import (
@@ -38,18 +38,6 @@ def with_witnesses(c, count):
     vouch(c, keys=names)
     enter(c, *offers(c), cosigners=c.ids)
     return names
-
-
-def hear(c, *names):
-    restoration = c.nodes[ME].restoration
-    nonce, _ = restoration.challenge()
-    return restoration.vouch(nonce, restoring.all_say(c, ME, nonce, *names))
-
-
-def return_with(c, *names):
-    refused(Reason.RESTORED, hear, c, *names)
-    approve(c.nodes[ME], "return")
-    hear(c, *names)
 
 
 def restore_beside(c, backup, *present):

@@ -7,43 +7,19 @@ import pytest
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.adversarial.custodians.test_old_backups_and_disks import ME, bring_back, restore
+from tests.support.boards.reviews import change, complete, question, scene
 from tests.support.ceremonies import Make, refused
-from tests.support.data_sets import FIVE, Scene
 from tests.support.policies import ALLOW_ALL
+from tests.support.restores.custodians import ME, bring_back, restore
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import enter, let_ledger_decide
-from tests.support.scenes.transitions import DAY, approve, asked, enter_offers, vouch
+from tests.support.scenes.changes import enter
+from tests.support.scenes.transitions import DAY, approve
 from tests.support.vendor import inventory_json
 
-
-@pytest.fixture
-def scene(tmp_path):
-    made = Scene(tmp_path / "cluster", FIVE, 3)
-    let_ledger_decide(made.committee)
-    enter_offers(made.committee, *made.committee.ids)
-    vouch(made.committee)
-    yield made
-    made.committee.close()
-
-
-def complete(make):
-    enter(make.committee, make.confirm().certificate)
-
-
-def change(committee, kind, body):
-    now = committee.clock.now
-    made = Bulletin("demo", kind, 5, now, now + DAY, body, cluster_id=committee.roster.cluster_id)
-    return sign_bulletin(made, [committee.operator.identity])
-
-
-def question(committee, name, make):
-    refused(Reason.APPROVAL, make.propose_one, name)
-    (request,) = asked(committee.nodes[name], "renew")
-    return "\n".join(request.difference)
+__all__ = ["scene"]
 
 
 def test_an_absent_custodians_admin_sees_that_a_key_becomes_weaker(scene):

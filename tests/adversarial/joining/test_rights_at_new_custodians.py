@@ -10,9 +10,9 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_custodian.release.rights import Rights
-from tests.adversarial.custodians.test_old_backups_and_disks import ME, reset_disk, restore
-from tests.adversarial.ledger.test_owners_changes import scene
 from tests.support.ceremonies import refused
+from tests.support.restores.custodians import ME, reset_disk, restore
+from tests.support.rights.owners_changes import scene
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.restoring import back_up
 from tests.support.scenes.transitions import enter_offers, next_roster, serving, vouch

@@ -17,15 +17,13 @@ from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
 from keyquorum_protos.v1 import changes_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
-from tests.adversarial.joining.test_changed_profiles import follow
-from tests.adversarial.joining.test_running_clients import program
-from tests.adversarial.promises.test_cut_off_custodians import call
-from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, committee
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
-from tests.adversarial.promises.test_real_epochs import WorkerLink
-from tests.adversarial.reports.test_earlier_quorums import forge, stub, zeros
+from tests.support.boards.profiles import follow, program
 from tests.support.ceremonies import refused
 from tests.support.custodian import PASSPHRASE
+from tests.support.keys.earlier_quorums import forge, stub, zeros
+from tests.support.keys.epochs import DAY, call, committee
+from tests.support.keys.invented_epochs import WorkerLink
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
 from tests.support.scenes.transitions import enter_offers, vouch
 
 __all__ = ["committee", "older", "scene"]
@@ -109,7 +107,7 @@ def test_restarts_and_one_liars_cosignatures_do_not_extend_a_view(committee):
 @pytest.mark.parametrize("reuse", ["0s", "1h"])
 async def test_an_invented_slot_takes_no_data_after_a_stricter_roster(scene, monkeypatch, reuse):
     """Three liars stand in for the stolen keys of a hidden roster's predecessor."""
-    monkeypatch.setattr("tests.adversarial.reports.test_earlier_quorums.LIARS", scene.committee.ids)
+    monkeypatch.setattr("tests.support.keys.earlier_quorums.LIARS", scene.committee.ids)
     async with program(scene) as client:
         cipher, rule = client.cipher("key-1", reuse=reuse, **ABOUT), scene.committee.quorum
         await cipher.prepare()

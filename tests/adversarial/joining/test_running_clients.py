@@ -1,37 +1,13 @@
 """A running client uses the roster that a command with its profile would use."""
 
-import shutil
-
 import pytest
 
 import keyquorum.aio
-from keyquorum.cli import run
-from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import RELEASE
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, call_newest, connect, fails, next_roster, older, scene
-from tests.support.custodian import PASSPHRASE
+from tests.support.boards.profiles import finish_upgrade, program
+from tests.support.keys.live_cluster import ABOUT, call_newest, connect, fails, next_roster, older, scene
 
 __all__ = ["older", "scene"]
-
-
-def program(scene):
-    """A client whose files the scene does not change."""
-    folder = scene.committee.folder
-    shutil.copy(folder / "roster.json", folder / "pinned.json")
-    (folder / "own.toml").write_text(connect(scene).profile.path.read_text().replace("roster.json", "pinned.json"))
-    return keyquorum.aio.connect(folder / "own.toml", passphrase=PASSPHRASE)
-
-
-async def finish_upgrade(scene, client):
-    await next_roster(scene, oldest_release=RELEASE)
-    assert (
-        run(["roster", "follow", str(scene.committee.folder / "roster.json"), f"--profile={client.profile.path}"]) == 0
-    )
-    await scene.run(await scene.plan(Kind.ROTATE))
-    async with keyquorum.aio.connect(client.profile.path, passphrase=PASSPHRASE) as command:
-        status = await command.status()
-    assert (status.verified, list(status.not_promised)) == (True, [])
 
 
 async def test_after_the_upgrade_it_encrypts_nothing_under_a_retired_epoch(older, monkeypatch, tmp_path):

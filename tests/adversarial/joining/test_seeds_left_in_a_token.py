@@ -9,12 +9,12 @@ from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.trust.owners import load_operators
-from tests.integration.custodian import test_token_seeds as seeds
 from tests.support.ceremonies import CONTEXT, Destroy, Make, Rebuild, approve
+from tests.support.keys.tokens import ME, clock, committee, custodians, token
 from tests.support.outside.softhsm import MODULE, PIN
 from tests.support.scenes import restoring
 
-clock, token, custodians, committee, ME = seeds.clock, seeds.token, seeds.custodians, seeds.committee, seeds.ME
+__all__ = ["clock", "committee", "custodians", "token"]
 
 
 def test_a_custodian_that_is_restored_into_its_token_does_not_hide_seeds_of_a_destroyed_epoch(committee, token):

@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 
 from keyquorum_core.errors import Reason
-from tests.adversarial.ledger.test_continuations import GRANT, withdrawal
-from tests.adversarial.reports.test_across_continuations import lines, made, release, request_in, revocation
+from tests.support.logs.continuations import GRANT, withdrawal
+from tests.support.logs.releases import lines, made, release, request_in, revocation
 from tests.support.scenes.transitions import DAY, FIVE, knowing_decided, next_roster, serving, vouch
 
 

@@ -12,9 +12,9 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
-from tests.adversarial.coordinator.test_lying_board import called, key_of, made
-from tests.adversarial.joining.test_used_folders import apply, installed, joined_before_per_leaves, left, pool
-from tests.adversarial.ledger import test_trust_starts_today as today
+from tests.support.boards import former_operators as today
+from tests.support.boards.former_operators import apply, installed, joined_before_per_leaves, left, pool
+from tests.support.boards.lying_board import called, key_of, made
 
 __all__ = ["called", "left", "made"]
 

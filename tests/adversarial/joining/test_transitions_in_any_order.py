@@ -1,7 +1,6 @@
 """Skipped rosters at a client, and rights across transitions under "3 of 5"."""
 
 import itertools
-import shutil
 from dataclasses import replace
 
 import pytest
@@ -11,24 +10,17 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import sign_bulletin
-from tests.adversarial.custodians.test_old_backups_and_disks import ME, bring_back, offers, withdrawal
-from tests.adversarial.joining.test_running_clients import program
-from tests.adversarial.owners import test_counted_runs
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
+from tests.support.boards.profiles import copy_profile, program
 from tests.support.custodian import PASSPHRASE
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.restores.custodians import ME, bring_back, offers, withdrawal
+from tests.support.rights import counted_runs as test_counted_runs
 from tests.support.scenes import transfers, transitions
 from tests.support.scenes.changes import enter
 from tests.support.scenes.restoring import back_up, wreck_and_restore
 from tests.support.scenes.transitions import DAY, FIVE, add_witness, approve, asked, knowing_decided, serving, vouch
 
 __all__ = ["older", "scene"]
-
-
-def copy_profile(scene, client):
-    folder = scene.committee.folder
-    (folder / "copy").mkdir()
-    shutil.copy(folder / "roster.json", folder / "copy")
-    client.profile.path.write_text(connect(scene).profile.path.read_text().replace("roster.json", "copy/roster.json"))
 
 
 async def skip_a_roster(scene, client):

@@ -4,51 +4,14 @@ import pytest
 
 from keyquorum.admin.inbox.joining import catch_up
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.operators.roster import peek_roster, sign_roster
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
-from tests.adversarial.coordinator.test_lying_board import called, key_of, made
-from tests.adversarial.joining.test_present_words import Left
-from tests.adversarial.ledger import test_trust_starts_today as today
+from tests.support.boards import former_operators as today
+from tests.support.boards.former_operators import apply, installed, joined_before_per_leaves, left, pool
+from tests.support.boards.lying_board import called, key_of, made
 
-__all__ = ["called", "made"]
-
-
-@pytest.fixture
-def left(called, monkeypatch):
-    left = Left(called, monkeypatch)
-    monkeypatch.setattr("keyquorum_gpu_worker.enrolment.pools.wait_for", left._press_control_c)
-    left.call()
-    called.join("owner", "bob")
-    return left
-
-
-def apply(left, *operators, **more):
-    s = left.scene
-    s.apply(operator_threshold=1, operators=s.words(*operators), owners=s.words("bob"), **more)
-    left.call()
-
-
-def installed(left, folder):
-    path = left.scene.root / folder / "roster.json"
-    return peek_roster(path.read_bytes()).digest if path.exists() else None
-
-
-def pool(left, folder, replicas, *operators):
-    s = left.scene
-    s.join("worker", "pod", "--pool", folder=folder)
-    apply(left, *operators, workers={"pod": {"words": s.request(folder).words, "replicas": replicas, "region": "eu"}})
-    assert "has joined" in s.join("worker", "pod", "--pool", "--words", left.words, folder=folder)
-    return lambda: s.join("worker", "pod-1", "--pool-secret", s.root / folder / "secret")
-
-
-def joined_before_per_leaves(left, role, name):
-    s = left.scene
-    workers = {"gpu-1": {"words": s.request("gpu-1").words, "region": "eu"}}
-    apply(left, "olga", "per", workers=workers)
-    assert " joined" in s.join(role, name, "--words", left.words)
-    apply(left, "olga", workers=workers)
-    return lambda: s.join(role, name, "--words", left.words)
+__all__ = ["called", "left", "made"]
 
 
 @pytest.mark.parametrize("replicas", [1, 2], ids=["waited", "joined"])

@@ -7,10 +7,11 @@ import pytest
 from keyquorum_core.errors import RefusedError
 from keyquorum_protos.v1.board_pb2 import BoardPass
 from keyquorum_runtime.joining.member import Member
-from tests.adversarial.coordinator.test_void_and_moved_changes import hand_over, successor
-from tests.adversarial.joining import test_certificates_of_removed_members as members
+from tests.support.boards import certificates as members
+from tests.support.boards.founded import founded, scene
+from tests.support.boards.misleading_documents import hand_over, successor
 
-founded, scene = members.founded, members.scene
+__all__ = ["founded", "scene"]
 
 
 @pytest.mark.parametrize("version", [2, 3])

@@ -13,49 +13,10 @@ from keyquorum.cluster.session import Session
 from keyquorum.jobs import methods
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.roster import peek_roster, sign_roster
-from keyquorum_protos.v1 import changes_pb2 as pb
-from keyquorum_runtime.rpc.changes import read_question
-from tests.support.custodian import build_committee
-from tests.support.scenes.changes import let_ledger_decide, signed_statements
-from tests.support.scenes.transitions import next_roster, vouch
+from keyquorum_core.operators.roster import sign_roster
+from tests.support.logs.lying_answers import Coordinator, changed
 
-
-class Coordinator:
-    """A connection that carries the statements of the custodians in ``names``, and offers ``rosters``."""
-
-    channel = SimpleNamespace(unary_unary=lambda *_, **__: None)
-
-    def __init__(self, committee, rosters, names=None):
-        self.committee, self.names, self.clock = committee, names, committee.clock
-        self.rosters = {peek_roster(each).digest: each for each in rosters}
-
-    async def unary(self, method, request):
-        if request.rosters_after:
-            return pb.StateResponse(contents=self.rosters)
-        question = read_question(request.question)
-        return pb.StateResponse(statements=signed_statements(self.committee, question, self.names))
-
-
-@pytest.fixture
-def changed(tmp_path):
-    """A committee, a profile from two rosters ago, and these two rosters."""
-    committee = build_committee(tmp_path)
-    let_ledger_decide(committee)
-    (tmp_path / "pinned.json").write_bytes(committee.roster_envelope)
-    (tmp_path / "coordinator-key.pem").chmod(0o600)
-    (tmp_path / "profile.toml").write_text(
-        'cluster = "demo"\ncoordinator = "127.0.0.1:1"\ncoordinator_name = "main"\nroster = "pinned.json"\n'
-        f'roster_sha256 = "{committee.roster.digest}"\noperators = "operators.json"\nstate_dir = "state"\n[owner]\n'
-        'name = "alice"\nkey = "-"\ntls_certificate = "coordinator-cert.pem"\ntls_key = "coordinator-key.pem"\n'
-    )
-    profile, rosters = load_profile(tmp_path / "profile.toml"), []
-    for change in ({"add": ("se-1", "SE")}, {}):
-        next_roster(committee, **change)
-        vouch(committee)
-        rosters.append(committee.roster_envelope)
-    yield committee, profile, rosters
-    committee.close()
+__all__ = ["changed"]
 
 
 async def test_a_running_client_and_its_file_follow_a_quorum(changed):

@@ -9,9 +9,8 @@ from prometheus_client import CollectorRegistry
 
 from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
-from keyquorum_core.changes.owners import CipherValue, DataSetValue, ListedGrant, Withdrawal, cleared, ended
+from keyquorum_core.changes.owners import CipherValue, DataSetValue, ListedGrant, cleared, ended
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
@@ -31,10 +30,19 @@ from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.trust.collateral import appointment_in
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest
-from tests.adversarial.ceremonies.test_drill_documents import following
 from tests.support import ceremonies
 from tests.support.custodian import build_committee, new_roster
+from tests.support.keys.drills import following
 from tests.support.ledger import MemoryLog
+from tests.support.logs.continuations import (
+    GRANT,
+    committee,
+    last,
+    leave_out_last_change,
+    lose_changes_after,
+    revoke,
+    withdrawal,
+)
 from tests.support.scenes.changes import ask, let_ledger_decide, owners_change
 from tests.support.scenes.transitions import (
     DAY,
@@ -52,32 +60,7 @@ from tests.support.scenes.transitions import (
 )
 from tests.support.vendors.vendor_services import appoint
 
-GRANT = "ab" * 16
-
-
-@pytest.fixture
-def committee(tmp_path):
-    made = build_committee(tmp_path, clock=Clock())
-    let_ledger_decide(made)
-    yield made
-    made.close()
-
-
-def withdrawal(committee, **members):
-    owner = committee.owner
-    value = Withdrawal(owner=owner.name, identity=owner.identity.public, **members)
-    return owners_change(committee, owner.identity, value)
-
-
-def revoke(committee):
-    change = withdrawal(committee, ends=(GRANT,), service="api")
-    committee.ledger.enter(change)
-    vouch(committee)
-    return change
-
-
-def last(log, size=-1):
-    return log.checkpoint(size).checkpoint
+__all__ = ["committee"]
 
 
 def test_an_honest_continuation_keeps_the_state_and_needs_no_approval(committee):
@@ -271,13 +254,6 @@ def test_statements_name_a_value_that_was_left_out(committee):
     assert statements.is_left_out(value.topic)
 
 
-def leave_out_last_change(committee, **how):
-    contents = committee.ledger.contents
-    *others, _ = (index for index, each in contents.items() if name_of(each).topic != ROSTER)
-    rosters = [index for index, each in contents.items() if name_of(each).topic == ROSTER]
-    lose_changes_after(committee, sorted([*others, *rosters]), **how)
-
-
 @pytest.mark.parametrize("second", ["older", "later"])
 def test_a_second_continuation_keeps_the_later_of_two_lost_withdrawals(committee, second):
     older = withdrawal(committee, service="api")
@@ -325,16 +301,6 @@ def signs(committee, value):
     in_log = ask(committee, [value.topic]).newest(value.topic).digest
     committee.ledger.enter(owners_change(committee, committee.owner.identity, value, replaces=in_log))
     vouch(committee)
-
-
-def lose_changes_after(committee, earlier, *, decided=True):
-    continue_log(committee, last(committee.ledger), earlier)
-    if not decided:
-        withhold_decisions(committee)
-    vouch(committee)
-    for node in committee.nodes.values():
-        approve(node, "continuation")
-    assert not vouch(committee)
 
 
 def warns(committee):

@@ -1,65 +1,28 @@
 """Promise: if a new log leaves out a key's certificate, no client takes a replaced epoch, and the key can return."""
 
 import dataclasses
-from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.cluster import keys
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.cancellations import consent_topic
-from keyquorum_core.changes.epochs import epoch_topic, key_topic
-from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
-from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.server.calls import description
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_protos.v1.coordinator_pb2 import Key
-from tests.adversarial.promises.test_epochs_in_the_ledger import (
-    by_policy,
-    cancellation,
-    committee,
-    due,
-    epochs,
-    is_valid,
-    key_request,
-    notice,
-)
 from tests.support import ceremonies
 from tests.support.ceremonies import Destroy, Make, certificate_of, refused
-from tests.support.scenes.changes import ask, enter, signed_statements
+from tests.support.keys.epochs import by_policy, cancellation, committee, due, epochs, is_valid, key_request, notice
+from tests.support.logs.continuations import continue_with, shown
+from tests.support.scenes.changes import ask, enter
 from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch, withhold_decisions
 
 __all__ = ["committee", "due"]
-
-
-def shown(committee, certificate, note_end=lambda *_: None):
-    """The state that a client gives this epoch, if the coordinator calls it active."""
-    roster, plan = committee.roster, certificate.plan
-    found = keys.record_of(Key(key_id=plan.key_id, epoch=plan.epoch, state="active"), certificate)
-    topics = key_topic(plan.key_id), epoch_topic(plan.key_id, plan.epoch), old_key(plan.key_id)
-    tags, names = tuple(sorted(each.tag for each in topics)), (plan.key_id, f"{plan.key_id}/{plan.epoch}")
-    question = Question("ab" * 16, tags, (certificate.digest,), keys=names)
-    statements = Statements(roster, question, signed_statements(committee, question), {})
-    profile = SimpleNamespace(quorum=roster.quorum_of(), roster_of=lambda _: roster)
-    profile.has_ended, profile.note_end = lambda *_: False, note_end
-    return keys._as_stated(found, statements, profile)[0].state
-
-
-def continue_with(committee, changes, *, entered=True):
-    """Continue the log with only these changes. Every admin who is asked approves."""
-    continue_log(committee, committee.ledger.checkpoint().checkpoint, changes, entered=entered)
-    vouch(committee)
-    for node in committee.nodes.values():
-        if asked(node, "continuation"):
-            approve(node, "continuation")
-    assert not vouch(committee)
 
 
 @pytest.mark.parametrize(("before", "read_by"), [("entered", "one"), ("entered", "all"), ("imported", "one")])

@@ -7,11 +7,10 @@ import pytest
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.operators.bulletin import sign_bulletin
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import agree, key_of, owners_at, stated_by
+from tests.support.boards.founded import agree, founded, key_of, owners_at, scene, stated_by
 from tests.support.ceremonies import refused
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
 
 
 def after(last, version, without=""):

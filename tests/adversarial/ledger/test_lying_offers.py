@@ -12,13 +12,8 @@ import pytest
 from keyquorum_coordinator.api import changes as api
 from keyquorum_coordinator.ledger import contents as stored
 from keyquorum_coordinator.ledger import team_ends
-from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_void_rosters
-from keyquorum_coordinator.storage.change_table import ChangeRow
-from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.changes.delegations import Delegations
-from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
 from keyquorum_core.crypto.signing import Identity
@@ -28,56 +23,10 @@ from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1 import ledger_copies_pb2 as copies
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
-from tests.support.custodian import build_committee, new_roster
+from tests.support.custodian import new_roster
+from tests.support.logs.lying_offers import QUOTA, scene
 
-QUOTA = 100_000
-
-
-class Scene:
-    """The coordinator's own code and database. The custodian ``liar`` answers what the test sets."""
-
-    def __init__(self, folder):
-        self.committee = build_committee(folder / "cluster")
-        new_roster(self.committee, oldest_release=RELEASE)
-        self.first = self.committee.roster_envelope
-        new_roster(self.committee, oldest_release=RELEASE)
-        self.roster, self.offers, self.statement = self.committee.roster, [], b""
-        self.leaves, self.fetched = [], []
-        self.database = Database(make_engine(f"sqlite:///{folder}/db"))
-        ChangeRow.__table__.create(self.database.engine)
-        link = SimpleNamespace(id="liar", connected=True, ledger_copies=self)
-        self.fanout = SimpleNamespace(roster=self.roster, quorum=self.roster.quorum_of(), links={"liar": link})
-        self.contents = stored.Contents(self.database, self.fanout, self.clock)
-        self.changes = Changes(self, None, self.fanout, self.contents, self.clock)
-
-    def clock(self):
-        return 1_800_000_000
-
-    async def append(self, leaf, _request_id):
-        self.leaves.append(leaf)
-
-    async def Newest(self, _request, **_):
-        return copies.NewestResponse(offers=self.offers)
-
-    async def State(self, _request, **_):
-        return copies.SignedStatement(statement=self.statement)
-
-    async def Read(self, request, **_):
-        self.fetched.append(request.content)
-        return copies.ReadResponse()
-
-    def withdrawal(self):
-        signer = Identity.generate()
-        body = Withdrawal(owner="hospital", identity=signer.public, ends=("ab" * 16,)).body()
-        return sign_bulletin(Bulletin("demo", "withdrawal", 1, 1, 2, body, cluster_id=self.roster.cluster_id), [signer])
-
-
-@pytest.fixture
-def scene(tmp_path, monkeypatch):
-    monkeypatch.setattr(stored, "_DAILY", QUOTA)
-    made = Scene(tmp_path)
-    yield made
-    made.database.close()
+__all__ = ["scene"]
 
 
 def test_offers_in_an_owners_name_do_not_use_up_its_quota(scene):

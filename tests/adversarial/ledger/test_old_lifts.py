@@ -10,11 +10,11 @@ from keyquorum.admin.operators.revocations import successor
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import Revocation, Revocations
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import agree, key_of
+from tests.support.boards.founded import agree, founded, key_of, scene
 from tests.support.ceremonies import refused
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
+
 
 THIEF, DAY = "a" * 64, 86400
 

@@ -4,24 +4,34 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import RELEASE, operators_file
 from keyquorum_core.operators.succession import own_signatures
 from keyquorum_custodian.ledger.witness import CosignedNote
 from keyquorum_custodian.server.calls.description import Description
-from tests.support.custodian import build_committee, new_roster
+from tests.support.custodian import build_committee
+from tests.support.logs.roster_decisions import (
+    CORRUPT,
+    DECEIVED,
+    five,
+    later,
+    older_five,
+    split,
+    three,
+    with_new_operator,
+    withdrawal,
+    withhold,
+)
 from tests.support.renewing import NEXT, copied, open_copy, prepared
-from tests.support.scenes.changes import ask, let_ledger_decide, owners_change
+from tests.support.scenes.changes import ask, let_ledger_decide
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import (
     DAY,
-    FIVE,
     Clock,
     add_witness,
     approve,
@@ -34,57 +44,7 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-CORRUPT, DECEIVED = ("is-1", "jp-1"), ("ch-1", "ch-2")
-
-
-@pytest.fixture
-def three(tmp_path):
-    committee = build_committee(tmp_path, clock=Clock())
-    let_ledger_decide(committee)
-    yield committee
-    committee.close()
-
-
-@pytest.fixture
-def older_five(tmp_path):
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    yield committee
-    committee.close()
-
-
-@pytest.fixture
-def five(older_five):
-    let_ledger_decide(older_five)
-    return older_five
-
-
-def later(committee, *logs):
-    """More than the longest time for which a decision counts, with a new leaf in each history."""
-    committee.clock.now += DAY + 1
-    for log in logs or (committee.ledger,):
-        log.fill(1)
-
-
-def withhold(committee, names, envelope):
-    for name in names:
-        (committee.directory(name) / "roster.json").write_bytes(envelope)
-
-
-def withdrawal(committee):
-    owner = committee.owner
-    return owners_change(committee, owner.identity, Withdrawal(owner=owner.name, identity=owner.identity.public))
-
-
-def split(committee, **changes):
-    """The coordinator shows a roster with a witness to no-1, and keeps two other honest custodians on the old one."""
-    first, hidden = committee.roster_envelope, committee.ledger.fork(committee.ledger.size)
-    committee.close()
-    new_roster(committee, witnesses=(add_witness(committee),), **changes)
-    committee.ledger.enter(committee.roster_envelope)
-    withhold(committee, DECEIVED, first)
-    for name in committee.ids:
-        committee.open(name, shown=False)
-    return hidden
+__all__ = ["five", "older_five", "three"]
 
 
 @pytest.mark.parametrize("upgrade", [False, True], ids=["a later roster", "the first one with an oldest release"])
@@ -282,14 +242,6 @@ def test_a_custodian_that_starts_from_an_older_copy_says_so_and_catches_up(three
 
 
 # -- the ledger and the folder -----------------------------------------------------------------------------------------
-
-
-def with_new_operator(committee, **changes):
-    """The next roster, and an envelope with the signatures of the old and the new operator."""
-    per, old = Identity.generate(), committee.roster
-    members = {"version": old.version + 1, "previous": old.digest, "first_roster": old.cluster_id}
-    roster = replace(old, **members, **changes, operators=(Operator("per", per.public),))
-    return roster, sign_roster(roster, [committee.operator.identity, per])
 
 
 def test_a_custodian_installs_the_ledgers_roster_when_its_operator_has_approved(three):

@@ -6,10 +6,10 @@ import pytest
 
 from keyquorum_core.changes.owners import CipherValue, Withdrawal
 from keyquorum_core.errors import KeyquorumError, Reason
+from tests.support.rights.service_gate import Scene
 from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transitions import DAY, approve, continue_log, vouch, withhold_decisions
-from tests.unit.gate.test_service_gate import Scene
 
 
 @pytest.fixture

@@ -11,7 +11,6 @@ import pytest
 import keyquorum
 from keyquorum.cli import run
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.sealing_key import SealingKey, assemble, endorse
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -20,28 +19,15 @@ from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import Sponsor, sponsor_words
 from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
 from keyquorum_runtime.tls.certificates import self_signed
+from tests.support.boards.former_operators import OLGA, PER, QUINN, following, new_keys, with_keys
 from tests.support.custodian import PASSPHRASE, build_committee
 
 DAY = 86400
-OLGA, PER, QUINN = (Identity.generate() for _ in range(3))
 NAMES = {"olga": OLGA, "per": PER, "quinn": QUINN}
 
 
 def operators(*names):
     return tuple(Operator(name, NAMES[name].public) for name in names)
-
-
-def following(roster, **changes):
-    members = {"version": roster.version + 1, "previous": roster.digest, "first_roster": roster.cluster_id}
-    return replace(roster, **members | changes)
-
-
-def with_keys(roster, identities):
-    return tuple(replace(each, identity=identities[each.id].public) for each in roster.custodians)
-
-
-def new_keys(roster):
-    return {each.id: Identity.generate() for each in roster.custodians}
 
 
 @pytest.fixture

@@ -17,7 +17,9 @@ from keyquorum_core.changes.approvals import ApprovalRequest, decision
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import sign_bulletin
-from tests.adversarial.notices.test_reads_in_a_fork import client, fork, own, run, witnessed
+from tests.support.logs.reads_in_a_fork import fork, run, witnessed
+from tests.support.rights.sessions import client
+from tests.support.rights.teams import own
 from tests.support.scenes import changes as scenes
 from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import DAY, vouch

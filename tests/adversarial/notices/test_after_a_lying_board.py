@@ -1,22 +1,20 @@
 """What a hostile coordinator has told members must end with it, and must not look like a custodian's word."""
 
 import time
-import tomllib
 
 import pytest
 
 from keyquorum.admin.inbox.joining import catch_up
 from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import with_member
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.operators.test_one_hostile_operator import next_members
+from tests.support.boards import founded as hidden
+from tests.support.boards.certificates import address_in
+from tests.support.boards.founded import founded, scene
+from tests.support.boards.hostile_operator import next_members
 
-founded, scene = hidden.founded, hidden.scene
-
-
-def address_in(profile):
-    return tomllib.loads(profile.read_text())["coordinator"]
+__all__ = ["founded", "scene"]
 
 
 @pytest.mark.parametrize("joining", [False, True])
@@ -48,7 +46,7 @@ def test_an_address_that_was_set_by_hand_after_the_lie_stays(scene, monkeypatch)
 @pytest.mark.parametrize("name", ["quinn", "ch-1"])
 @pytest.mark.parametrize(("count", "size"), [(200, 0), (5, 1 << 20)], ids=["many", "large"])
 def test_a_member_stores_no_more_proposals_than_an_honest_board(scene, name, count, size):
-    key, member = hidden.key_of(scene, "per"), hidden.Member(scene.root / name)
+    key, member = hidden.key_of(scene, "per"), Member(scene.root / name)
     bob = scene.request("bob")
     honest = scene.inbox("olga").sign(bob.digest, bob.words)
     end = int(time.time()) + 3650 * hidden.DAY

@@ -15,8 +15,8 @@ from keyquorum_core.errors import UnavailableError
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from keyquorum_runtime.rpc.changes import read_question
-from tests.adversarial.notices.test_reads_in_a_fork import fork, run, witnessed
 from tests.support.ceremonies import Make
+from tests.support.logs.reads_in_a_fork import fork, run, witnessed
 from tests.support.scenes.outlook import World
 from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import vouch

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from tests.adversarial.operators.test_owners_added_by_hand import fresh
-from tests.adversarial.reports import test_unfinished_removals
+from tests.support.boards.by_hand import fresh
+from tests.support.rights.removals import owners
 from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD
 
-owners = test_unfinished_removals.owners
+__all__ = ["owners"]
 
 
 @pytest.mark.parametrize("removal", ["undecided", "lost", "decided"])

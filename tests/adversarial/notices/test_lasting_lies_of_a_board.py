@@ -4,12 +4,14 @@ import pytest
 
 from keyquorum.admin.inbox.joining import catch_up
 from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import MAX_PER_SIGNER, JoiningStore
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.notices.test_after_a_lying_board import address_in
-from tests.adversarial.operators.test_one_hostile_operator import next_members
+from tests.support.boards import founded as hidden
+from tests.support.boards.certificates import address_in
+from tests.support.boards.founded import founded, scene
+from tests.support.boards.hostile_operator import next_members
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
 
 
 def test_a_false_port_with_a_leading_zero_ends_with_the_lie(scene, monkeypatch):
@@ -32,7 +34,7 @@ def test_a_flood_does_not_make_an_operator_forget_its_refusal(scene, flood_first
         scene.board.lie = lambda items: [*items, *flood]
     olga.refuse(digest, "hostile")
     scene.board.lie = lambda items: flood
-    member = hidden.Member(scene.root / "olga")
+    member = Member(scene.root / "olga")
     member.look()
     member.learn()
     assert JoiningStore(scene.root / "olga").learn().refusals(digest) == {"olga": "hostile"}

@@ -5,33 +5,21 @@ import json
 import pytest
 
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.changes.owners import DataSetValue, Notice, Withdrawal
+from keyquorum_core.changes.owners import DataSetValue, Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.job.data_notice import DataNotice
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.adversarial.promises import test_epochs_in_the_ledger as base
 from tests.support.ceremonies import Destroy, Make
+from tests.support.keys import epochs as base
+from tests.support.keys.epochs import committee
+from tests.support.keys.notices import notice, revocations
 from tests.support.scenes import transitions as t
-from tests.support.scenes.changes import enter, owners_change, show
+from tests.support.scenes.changes import ask, enter, owners_change, show
 
-committee, DAY = base.committee, 86400
+__all__ = ["committee"]
 
-
-def notice(c, key, owner, change, files=(), key_id="key-1", epoch=1, number=0, until=0):
-    made = DataNotice(c.cluster, key_id, epoch, owner, number or int(c.clock()) * 1000, change, tuple(files), until)
-    return owners_change(c, key, Notice(owner=owner, identity=key.public, notice=made))
-
-
-def revocations(c, version, life, after=None):
-    now, replaces = int(c.clock()), name_of(after).digest if after else ""
-    body = {"revoked": [], "lifted": []}
-    made = Bulletin(
-        c.cluster, "revocations", version, now, now + life, body, cluster_id=c.roster.cluster_id, replaces=replaces
-    )
-    return sign_bulletin(made, [c.operator.identity])
+DAY = 86400
 
 
 def test_the_admin_sees_a_lost_revocation_behind_decoys(committee):
@@ -64,7 +52,7 @@ def test_a_decided_deregistration_counts(committee, expired):
     for each in (release, renewal) if expired else (renewal, release):
         enter(c, each)
     assert t.knowing_decided(c, release) == set(c.ids)
-    assert not base.ask(c, changes=[name_of(release).digest]).valid["ch-1"].held_back
+    assert not ask(c, changes=[name_of(release).digest]).valid["ch-1"].held_back
     c.close()
     c.clock.now += 31 * DAY
     c.open_all()
@@ -89,7 +77,7 @@ def test_another_owner_cannot_release_my_epoch(committee, change):
     keep = notice(c, alice, "alice", change, **what)
     for each in (keep, renewal):
         enter(c, each)
-    stated = base.ask(c, changes=[name_of(keep).digest]).valid
+    stated = ask(c, changes=[name_of(keep).digest]).valid
     assert len(stated) == 3
     assert all(each.decided and not each.held_back for each in stated.values())
     c.clock.now += 31 * DAY

@@ -4,25 +4,20 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.job.data_notice import slots_file
 from keyquorum_custodian.offload import at_once
-from tests.adversarial.custodians import test_notices_read_again as r
-from tests.adversarial.custodians.test_notices_read_again import DAY, FILE, enter
-from tests.adversarial.notices.test_notices_at_bad_times import notice
-from tests.adversarial.notices.test_notices_of_revoked_keys import revoking
-from tests.adversarial.notices.test_postponements import due, erased
+from tests.support.keys import notices as r
+from tests.support.keys.notices import FILE, due, erased, notice
+from tests.support.keys.revoked_notices import members, revoking, s
+from tests.support.logs.continuations import continue_with
 from tests.support.scenes import transitions as t
-from tests.support.scenes.transfers import PERIOD, DocumentReview, Scene
+from tests.support.scenes.changes import ask, enter
+from tests.support.scenes.transfers import PERIOD
+from tests.support.scenes.transitions import DAY
 
-
-@pytest.fixture
-def s(tmp_path):
-    made = Scene(tmp_path)
-    for node in made.committee.nodes.values():
-        DocumentReview(node.config).choose("automatic")
-    yield made
-    made.committee.close()
+__all__ = ["s"]
 
 
 @pytest.mark.parametrize("together", [False, True])
@@ -39,7 +34,7 @@ def test_revoked_key_just_before_its_recovery(s, how, together):
     elif how == "lost":
         before = list(c.ledger.contents)
         r.undecided(c, listed)
-        r.continue_with(c, before)
+        continue_with(c, before)
     elif how == "ledger":
         enter(c, listed)
     s.passes(10)
@@ -83,7 +78,7 @@ def test_a_former_heir_cannot_release_the_next_owners_files(s, together):
 @pytest.mark.parametrize("known", [False, True])
 def test_waiting_release_of_a_revoked_key(s, known, together):
     c, key = s.committee, s.hospital.identity
-    slots = (r.slots_file("hospital", "secrets"),)
+    slots = (slots_file("hospital", "secrets"),)
     due(c)
     if not known:
         s.remove("hospital")
@@ -123,15 +118,6 @@ def test_owner_that_the_ledger_has_removed(s, together, removed):
     assert erased(c) == []
 
 
-def members(s, body, life):
-    from keyquorum_core.operators.bulletin import peek_bulletin
-
-    c = s.committee
-    return sign_bulletin(
-        replace(peek_bulletin(s.order("members", body)), expires_at=c.clock.now + life), [c.operator.identity]
-    )
-
-
 @pytest.mark.parametrize("gap", [False, True])
 @pytest.mark.parametrize("what", ["release", "removed"])
 def test_renewal_of_members_is_delayed(s, what, gap):
@@ -148,8 +134,8 @@ def test_renewal_of_members_is_delayed(s, what, gap):
     s.passes(15)
     for each in (x, renewal) if gap else (renewal, x):
         enter(c, each)
-    d = r.name_of(x).digest
-    stated = r.ask(c, changes=[d])
+    d = name_of(x).digest
+    stated = ask(c, changes=[d])
     assert len(stated.valid) == 3
     assert all(e.decided and not e.held_back for e in stated.valid.values())
     if what == "removed":

@@ -2,17 +2,23 @@
 
 import pytest
 
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
+from keyquorum_core.changes.owners import Notice
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.revocations import Revocation
+from keyquorum_core.job.data_notice import DataNotice
 from keyquorum_custodian.offload import at_once
+from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.adversarial.custodians import test_notices_read_again as r
-from tests.adversarial.custodians.test_notices_read_again import DAY, FILE, enter, show
-from tests.adversarial.notices.test_notices_at_bad_times import notice
-from tests.adversarial.notices.test_postponements import due, erased, said
-from tests.adversarial.promises import test_epochs_in_the_ledger as base
+from tests.support.custodian import save_keys
+from tests.support.keys import epochs as base
+from tests.support.keys import notices as r
+from tests.support.keys.notices import FILE, due, erased, notice, said
+from tests.support.keys.revoked_notices import revoking
+from tests.support.logs.continuations import continue_with
 from tests.support.scenes import transitions as t
+from tests.support.scenes.changes import enter, owners_change, show
+from tests.support.scenes.transitions import DAY
 
 
 @pytest.fixture(params=[3, 5])
@@ -23,33 +29,24 @@ def c(request, tmp_path):
         yield made
 
 
-def revoking(c, key):
-    now = int(c.clock())
-    body = {"revoked": [Revocation("owner", key.public.fingerprint, "stolen", now).as_json()], "lifted": []}
-    made = Bulletin(c.cluster, "revocations", 1, now, now + 90 * DAY, body, cluster_id=c.roster.cluster_id)
-    return sign_bulletin(made, [c.operator.identity])
-
-
 def member(c, folder):
-    owner, bob = c.owner.identity, r.save_keys(folder, "bob", "owner").identity
+    owner, bob = c.owner.identity, save_keys(folder, "bob", "owner").identity
     for name in c.ids:
-        r.add_owner(c.directory(name) / "owners", (folder / "bob.pub.json").read_bytes())
+        add_owner(c.directory(name) / "owners", (folder / "bob.pub.json").read_bytes())
     who = {"owner": "alice", "identity": owner.public}
-    one = r.Delegation(
+    one = Delegation(
         name="bob",
         fingerprint=bob.public.fingerprint,
         not_after=c.clock.now + 30 * DAY,
-        actions=(r.STORE,),
+        actions=(STORE,),
         nonce="ab" * 16,
     )
-    enter(c, r.owners_change(c, owner, r.Delegations(**who, delegations=(one,))))
+    enter(c, owners_change(c, owner, Delegations(**who, delegations=(one,))))
 
     def says(change, files=(), until=0):
         c.clock.now += 10
-        made = r.DataNotice("demo", "key-1", 1, "alice", c.clock.now * 1000, change, files, until)
-        return r.owners_change(
-            c, bob, r.Notice(**who, notice=made, delegate=r.Delegate("bob", bob.public)), replaces=""
-        )
+        made = DataNotice("demo", "key-1", 1, "alice", c.clock.now * 1000, change, files, until)
+        return owners_change(c, bob, Notice(**who, notice=made, delegate=Delegate("bob", bob.public)), replaces="")
 
     return bob, says
 
@@ -66,7 +63,7 @@ def test_revoked_key_releases_nothing(c, tmp_path, who, change, how):
     if how.startswith("lost"):
         before = list(c.ledger.contents)
         r.undecided(c, listed)
-        r.continue_with(c, before)
+        continue_with(c, before)
     else:
         for node in c.nodes.values():
             at_once(node.withdrawn.accept(listed))
@@ -84,11 +81,11 @@ def test_revoked_key_releases_nothing(c, tmp_path, who, change, how):
 @pytest.mark.parametrize("together", [False, True])
 def test_revoked_owner_that_registered_while_unknown(c, tmp_path, together):
     due(c)
-    key = r.save_keys(tmp_path, "dora", "owner").identity
+    key = save_keys(tmp_path, "dora", "owner").identity
     enter(c, notice(c, key, "dora", "register", FILE))
     listed = revoking(c, key)
     for name, node in c.nodes.items():
-        r.add_owner(c.directory(name) / "owners", (tmp_path / "dora.pub.json").read_bytes())
+        add_owner(c.directory(name) / "owners", (tmp_path / "dora.pub.json").read_bytes())
         at_once(node.withdrawn.accept(listed))
     c.clock.now += 600
     release = notice(c, key, "dora", "deregister")

@@ -8,9 +8,9 @@ from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from keyquorum_runtime.messages import read_answer
-from tests.adversarial.ceremonies.test_false_receipts import worker_of
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
 from tests.support.client_world import job_folder
+from tests.support.keys.invented_epochs import worker_of
+from tests.support.keys.live_cluster import connect, older, scene
 
 __all__ = ["older", "scene"]
 

@@ -9,52 +9,19 @@ import pytest
 
 from keyquorum.admin.status.erasures import erasure_findings
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.legacy.signed_notices import sign_notice
-from tests.adversarial.custodians.test_old_backups_and_disks import offers
-from tests.adversarial.promises.test_keys_as_stated import older, scene
-from tests.support.ceremonies import Destroy, Make, refused
-from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.ceremonies import Destroy, refused
+from tests.support.keys.live_cluster import older, scene
+from tests.support.restores.older_notices import DAY, restore, scheduled, upgrade_and_rotate
+from tests.support.scenes.changes import enter
 from tests.support.scenes.promises import open_committee
-from tests.support.scenes.restoring import all_say, wreck_and_restore
-from tests.support.scenes.transitions import approve, asked, serving, vouch
+from tests.support.scenes.transitions import vouch
 
 __all__ = ["older", "scene"]
-DAY = 86400
-
-
-def restore(committee, name):
-    """From a backup that is made now."""
-    wreck_and_restore(committee, name)
-    committee.ledger.enter(committee.roster_envelope)
-    node = committee.open_all()[name]
-    show(committee)
-    approve(node, "restore")
-    nonce, _ = node.restoration.challenge()
-    node.restoration.vouch(nonce, all_say(committee, name, nonce))
-    for _ in range(2):
-        for each in committee.nodes.values():
-            if asked(each, "lost-custodian"):
-                approve(each, "lost-custodian")
-        vouch(committee)
-        enter(committee, *offers(committee))
-    assert serving(committee) == set(committee.ids)
-
-
-def upgrade_and_rotate(committee):
-    let_ledger_decide(committee)
-    enter(committee, *offers(committee))
-    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
-    committee.clock.now += 31 * DAY
-    show(committee)
-
-
-def scheduled(committee):
-    return Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY)
 
 
 def after_the_schedule(committee):

@@ -12,12 +12,15 @@ from keyquorum.data.listing import Listing
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.one_liar import test_what_an_heir_reaches as heirs
+from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support.board import command
+from tests.support.boards import founded as hidden
+from tests.support.boards.founded import founded, scene
 from tests.support.policies import ALLOW_ALL
+from tests.support.rights.sessions import session_of
+from tests.support.rights.successors import local
 
-founded, scene, local = hidden.founded, hidden.scene, heirs.local
+__all__ = ["founded", "local", "scene"]
 
 
 def sign_policy(scene, *custodians):
@@ -39,7 +42,7 @@ def test_a_plan_binds_a_returning_custodian_that_had_its_own_bundle(scene):
         scene.enter_signed()
     strict = scene.board.register.accepted[CUSTODIANS_POLICY]
     scene.join("custodian", "ch-1", folder="new")
-    hidden.JoiningStore(scene.root / "new").trust(scene.request("olga"))
+    JoiningStore(scene.root / "new").trust(scene.request("olga"))
     hidden.agree(scene, custodians=others | {"ch-1": scene.request("new").words}, classifications=["research"])
     scene.enter(scene.board.register.chain[-1].envelope)
     scene.deliver("new", enter=False)
@@ -59,7 +62,7 @@ def test_a_plans_policy_can_be_analyzed_after_a_removal(scene, tmp_path):
 def test_a_client_forgets_the_transfers_that_an_earlier_roster_has_stated(local):
     local.transfer()
     profile = SimpleNamespace(roster=local.committee.roster, follow_file=lambda: None)
-    session, changes = Session(profile), heirs.session_of(local, local.heir, local.recoverable).changes("owner")
+    session, changes = Session(profile), session_of(local, local.heir, local.recoverable).changes("owner")
 
     async def delayed(topics, contents=False):
         reading = await changes.read(topics, contents)

@@ -2,33 +2,25 @@
 
 import pytest
 
-from keyquorum_core.crypto.signing import Identity, merge
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
+from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.job.data_notice import DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import Revocation
+from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.adversarial.custodians import test_notices_read_again as r
-from tests.adversarial.custodians.test_notices_read_again import DAY, FILE, Make, enter, name_of, show
-from tests.adversarial.notices.test_notices_at_bad_times import notice, revocations
+from tests.support.custodian import save_keys
+from tests.support.keys import notices as r
+from tests.support.keys.notices import FILE, committee, due, erased, notice, revocations, said
+from tests.support.logs.continuations import continue_with
 from tests.support.scenes import transitions as t
+from tests.support.scenes.changes import enter, owners_change
+from tests.support.scenes.transitions import DAY
 
-committee = r.committee
-
-
-def due(c):
-    enter(c, Make.rotate(c, "key-1").confirm().certificate)
-    c.clock.now += 31 * DAY
-    show(c)
-
-
-def said(c, change, files=(), until=0):
-    c.clock.now += 10
-    return notice(c, c.owner.identity, "alice", change, files, until=until)
-
-
-def erased(c):
-    if not r.keeping(c):
-        enter(c, merge(list(r.by_policy(c).propose().consents.values())))
-    return [each for each in c.ids if r.epochs(c, each)[0][1] == "destroyed"]
+__all__ = ["committee"]
 
 
 @pytest.mark.parametrize("lost", [False, True])
@@ -43,7 +35,7 @@ def test_withheld_release_after_a_repeated_notice(committee, days, lost):
     changes = list(c.ledger.contents)
     if lost:
         r.undecided(c, last)
-        r.continue_with(c, changes)
+        continue_with(c, changes)
     else:
         enter(c, last)
     enter(c, withheld)
@@ -82,19 +74,17 @@ def deliver(c, together, *contents):
 def test_a_removed_member_cannot_withdraw_its_postponement(committee, tmp_path, together):
     c = committee
     due(c)
-    owner, bob = c.owner.identity, r.save_keys(tmp_path, "bob", "owner").identity
+    owner, bob = c.owner.identity, save_keys(tmp_path, "bob", "owner").identity
     for name in c.ids:
-        r.add_owner(c.directory(name) / "owners", (tmp_path / "bob.pub.json").read_bytes())
-    who, rights = {"owner": "alice", "identity": owner.public}, {"actions": (r.STORE,), "nonce": "ab" * 16}
-    member = r.Delegation(name="bob", fingerprint=bob.public.fingerprint, not_after=c.clock.now + DAY, **rights)
-    enter(c, r.owners_change(c, owner, r.Delegations(**who, delegations=(member,))))
+        add_owner(c.directory(name) / "owners", (tmp_path / "bob.pub.json").read_bytes())
+    who, rights = {"owner": "alice", "identity": owner.public}, {"actions": (STORE,), "nonce": "ab" * 16}
+    member = Delegation(name="bob", fingerprint=bob.public.fingerprint, not_after=c.clock.now + DAY, **rights)
+    enter(c, owners_change(c, owner, Delegations(**who, delegations=(member,))))
 
     def bobs(until):
         c.clock.now += 10
-        made = r.DataNotice("demo", "key-1", 1, "alice", c.clock.now * 1000, "postpone", (), until)
-        return r.owners_change(
-            c, bob, r.Notice(**who, notice=made, delegate=r.Delegate("bob", bob.public)), replaces=""
-        )
+        made = DataNotice("demo", "key-1", 1, "alice", c.clock.now * 1000, "postpone", (), until)
+        return owners_change(c, bob, Notice(**who, notice=made, delegate=Delegate("bob", bob.public)), replaces="")
 
     deliver(c, together, revoked_and_its_lift(c, bob), bobs(c.clock.now + 100 * DAY))
     assert r.keeping(c) == set(c.ids)

@@ -1,77 +1,28 @@
 """A command that only reads shows no restriction as final while it may exist only in a fork."""
 
-import asyncio
-import os
 from contextlib import closing
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.cluster.changes import Changes
 from keyquorum.data.listing import revocation_report
 from keyquorum.data.meaning import require_meant
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.jobs.teams.methods import TeamMethods
 from keyquorum_core.changes.owners import Withdrawal
-from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_protos.v1.changes_pb2 import StateResponse
-from keyquorum_runtime.rpc.changes import read_question
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
-from tests.adversarial.operators.test_undecided_transfers import client
-from tests.adversarial.owners.test_delegates import own
-from tests.support.scenes.changes import owners_change, signed_statements
+from tests.support.logs.reads_in_a_fork import fork, run, witnessed
+from tests.support.rights.sessions import client
+from tests.support.rights.teams import own
+from tests.support.scenes.changes import owners_change
 from tests.support.scenes.outlook import World
 from tests.support.scenes.transfers import Scene
-from tests.support.scenes.transitions import DAY, add_witness, enter_offers, next_roster, vouch
+from tests.support.scenes.transitions import DAY, vouch
 
 __all__ = ["own"]
-run = asyncio.run
-
-
-class Liar(Coordinator):
-    """Questions go through the real client, with its warnings."""
-
-    def changes(self):
-        async def answer(_, request):
-            known = {name_of(each).digest: each for each in self.committee.ledger.contents.values()}
-            statements = signed_statements(self.committee, read_question(request.question), self.names)
-            return StateResponse(statements=statements, contents=known)
-
-        connection = SimpleNamespace(channel=Mock(), unary=answer, clock=self.committee.clock)
-        made = Changes(
-            connection,
-            SimpleNamespace(
-                roster=self.committee.roster, gap_after=lambda: 0, follow_file=lambda: None, state_dir=Path(os.devnull)
-            ),
-        )
-        made.enter = self.enter
-        return made
-
-    def session(self, keys):
-        made = self.listing(keys)._session
-        made.changes, made.unlocked = lambda *_: self.changes(), AsyncMock(return_value=keys)
-        return made
-
-
-def witnessed(own):
-    committee = own.committee
-    next_roster(committee, witnesses=(add_witness(committee),))
-    vouch(committee, keys=["w1"])
-    enter_offers(committee, *committee.ids)
-    vouch(committee, keys=["w1"])
-    own.node = committee.nodes["ch-1"]
-    return committee, Liar(committee)
-
-
-def fork(committee, liar):
-    """The second (honest) and third (corrupt) custodian see a fork. The witness never does."""
-    main, liar.names = committee.ledger, list(committee.ids[1:])
-    committee.ledger = main.fork(main.size)
 
 
 @pytest.mark.parametrize(("method", "others"), [("ask", ()), ("read", ()), ("about_keys", ((), ()))])

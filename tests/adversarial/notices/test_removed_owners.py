@@ -4,18 +4,22 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
+from keyquorum_core.changes.owners import Notice
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.job.data_notice import DataNotice
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.custodians import test_notices_read_again as r
-from tests.adversarial.custodians.test_notices_read_again import DAY, FILE, enter, show
-from tests.adversarial.notices.test_notices_at_bad_times import notice
-from tests.adversarial.notices.test_notices_before_a_transfer import members, s
-from tests.adversarial.notices.test_notices_of_revoked_keys import revoking
-from tests.adversarial.notices.test_postponements import due, erased, said
+from tests.support.ceremonies import refused
+from tests.support.keys import notices as r
+from tests.support.keys.notices import FILE, due, erased, notice, said
+from tests.support.keys.revoked_notices import members, revoking, s
 from tests.support.scenes import restoring
 from tests.support.scenes import transitions as t
+from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transfers import DocumentReview
+from tests.support.scenes.transitions import DAY
 
 __all__ = ["s"]
 
@@ -139,24 +143,22 @@ def test_removed_team_member(s, how):
     s.passes(0)
     dora, owner = s.member("aa").identity, c.owner.identity
     who = {"owner": "alice", "identity": owner.public}
-    one = r.Delegation(
+    one = Delegation(
         name="dora",
         fingerprint=dora.public.fingerprint,
         not_after=c.clock.now + 30 * DAY,
-        actions=(r.STORE,),
+        actions=(STORE,),
         nonce="ab" * 16,
     )
-    enter(c, r.owners_change(c, owner, r.Delegations(**who, delegations=(one,))), said(c, "register", FILE))
+    enter(c, owners_change(c, owner, Delegations(**who, delegations=(one,))), said(c, "register", FILE))
     removal = members(s, {}, 90 * DAY)
     if how == "ledger":
         enter(c, removal)
     for node in c.nodes.values():
         if how == "hand":
             node.bulletins.accept(removal)
-        r.refused(Reason.UNKNOWN_OWNER, node.control.person, "dora")
+        refused(Reason.UNKNOWN_OWNER, node.control.person, "dora")
     s.passes(3 * DAY)
-    made = r.DataNotice("demo", "key-1", 1, "alice", c.clock.now * 1000, "deregister", (), 0)
-    enter(
-        c, r.owners_change(c, dora, r.Notice(**who, notice=made, delegate=r.Delegate("dora", dora.public)), replaces="")
-    )
+    made = DataNotice("demo", "key-1", 1, "alice", c.clock.now * 1000, "deregister", (), 0)
+    enter(c, owners_change(c, dora, Notice(**who, notice=made, delegate=Delegate("dora", dora.public)), replaces=""))
     assert erased(c) == []

@@ -7,9 +7,9 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, StateError
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
-from tests.adversarial.promises.test_epochs_in_the_ledger import committee
 from tests.support.ceremonies import Destroy, Make, approve, certificate_of
+from tests.support.keys.epochs import committee
+from tests.support.logs.continuations import continue_with
 from tests.support.scenes.changes import enter, show
 from tests.support.scenes.transitions import knowing_decided, serving, vouch
 

@@ -7,10 +7,11 @@ import pytest
 from keyquorum_core.ceremony.plan import Kind
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import REVOCATIONS
-from tests.adversarial.ledger import test_documents_in_ledger, test_owners_changes
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
-from tests.adversarial.promises import test_epochs_in_the_ledger
 from tests.support.ceremonies import Rebuild, refused
+from tests.support.keys.epochs import committee
+from tests.support.logs.continuations import continue_with
+from tests.support.logs.documents import cluster
+from tests.support.rights.owners_changes import scene
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.transitions import (
     approve,
@@ -21,8 +22,8 @@ from tests.support.scenes.transitions import (
     withhold_decisions,
 )
 
-cluster, scene = test_documents_in_ledger.cluster, test_owners_changes.scene
-committee = test_epochs_in_the_ledger.committee
+__all__ = ["cluster", "committee", "scene"]
+
 OLD = "a" * 64
 
 

@@ -9,17 +9,17 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.ceremonies.following import Following
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
-from tests.adversarial.ledger import test_documents_in_ledger
-from tests.adversarial.operators import test_kept_revocations
-from tests.adversarial.operators.test_kept_revocations import answer, in_force
-from tests.adversarial.operators.test_lost_revocations import X, Y, revoke
-from tests.adversarial.owners import test_delegates
-from tests.adversarial.reports.test_owners_reports import last
+from tests.support.logs.documents import cluster
+from tests.support.logs.revocations import Coordinator
+from tests.support.restores.revocations import answer, in_force, world
+from tests.support.restores.skipped_documents import X, Y, revoke
+from tests.support.rights.owners_changes import last
+from tests.support.rights.teams import own
 from tests.support.scenes.changes import enter
 from tests.support.scenes.transitions import knowing_decided, withhold_decisions
 
-cluster, world, own = test_documents_in_ledger.cluster, test_kept_revocations.world, test_delegates.own
+__all__ = ["cluster", "own", "world"]
+
 OLD = "a" * 64
 
 

@@ -17,14 +17,15 @@ from keyquorum_core.job.manifest import Subject, peek_manifest
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.plaintext import unpack
-from tests.adversarial.coordinator import test_service_updates as updates
-from tests.adversarial.ledger.test_owners_changes import Scene
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, call_newest, connect, fails
-from tests.adversarial.reports.test_after_growth import on_wire
 from tests.support.ceremonies import refused
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import ABOUT, call_newest, connect, fails, older
+from tests.support.rights.owners_changes import Scene
+from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import enter
 
-older, owners, folder, TERMS = updates.older, updates.owners, updates.folder, updates.TERMS
+__all__ = ["folder", "older", "owners"]
+
 HOOK = b"#!/bin/sh\n"
 
 

@@ -8,14 +8,19 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
-from tests.adversarial.ledger import test_documents_in_ledger as documents
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.running.test_missed_rosters import restart_with
+from keyquorum_custodian.trust.review import DocumentReview
+from keyquorum_runtime.joining.memory import JoiningStore
+from tests.support.boards import founded as hidden
+from tests.support.boards.founded import founded, scene
 from tests.support.ceremonies import refused
+from tests.support.logs import documents
+from tests.support.logs.documents import cluster
+from tests.support.logs.missed_rosters import restart_with
 from tests.support.scenes import changes
 from tests.support.scenes.transitions import next_roster, successor, vouch
 
-cluster, founded, scene = documents.cluster, hidden.founded, hidden.scene
+__all__ = ["cluster", "founded", "scene"]
+
 ALL, OTHERS = ("ch-1", "is-1", "no-1"), ("is-1", "no-1")
 
 
@@ -24,7 +29,7 @@ def strict(cluster, request):
     """ch-1 has left and returned. This policy for all others has entered at a time that the coordinator chose."""
     committee, first = cluster.committee, cluster.committee.roster
     for name in OTHERS:
-        documents.DocumentReview(committee.nodes[name].config).choose("automatic")
+        DocumentReview(committee.nodes[name].config).choose("automatic")
     changes.enter(committee, lax := cluster.policy(custodians=ALL, expires_at=2**40))
     made = cluster.policy("medical", custodians=OTHERS, after=lax, expires_at=2**40)
     if request.param == "before the removal":
@@ -77,7 +82,7 @@ def test_plans_bring_no_replaced_policy_back_with_a_new_folder_and_new_keys(scen
     hidden.agree(scene, custodians=others, classifications=["research"])
     scene.enter_signed()
     scene.join("custodian", "ch-1", folder="new")
-    hidden.JoiningStore(scene.root / "new").trust(scene.request("olga"))
+    JoiningStore(scene.root / "new").trust(scene.request("olga"))
     hidden.agree(scene, custodians=others | {"ch-1": scene.request("new").words}, classifications=["research"])
     scene.enter(scene.board.register.chain[-1].envelope)
     scene.deliver("new", enter=False)

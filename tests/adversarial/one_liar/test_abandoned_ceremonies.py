@@ -6,20 +6,14 @@ from keyquorum_core.ceremony.plan import PLAN_TYPE
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_custodian.ceremonies import destroy as destroying
-from tests.adversarial.ceremonies.test_lying_custodians import LIAR, NO, destroy, four, refuses, until
-from tests.adversarial.ceremonies.test_spared_epochs import approving
-from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
-from tests.adversarial.reports.test_earlier_quorums import give_policy
 from tests.support.custodian import save_keys
+from tests.support.keys.earlier_quorums import give_policy
+from tests.support.keys.erasures import approving
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.lying_custodians import LIAR, NO, destroy, four, refuses, resume
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["four", "older", "scene"]
-
-
-async def resume(scene):
-    ceremonies = scene.running.server.ceremonies
-    await ceremonies.resume()
-    await until(lambda: not ceremonies.running)
 
 
 async def left_by_a_removed_operator(scene, kind):

@@ -12,9 +12,9 @@ from keyquorum_coordinator.ledger.witnessing.round import Round
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
 from keyquorum_core.operators.roster import IndependentWitness
 from keyquorum_runtime.listeners.witness_http import WitnessListener
-from tests.adversarial.one_liar.test_dates_of_cosignatures import NINE
-from tests.integration.ledger.test_coordinator_witnesses import Scene, outcomes
 from tests.support.custodian import THREE, build_committee, new_roster
+from tests.support.logs.monitors import NINE
+from tests.support.logs.witnesses import Scene, outcomes
 
 EIGHT_OR_TWO = {"any_of": [{"at_least": 8}, {"at_least": 2, "of": ["no-1", "se-1"]}]}
 

@@ -9,10 +9,9 @@ import pytest
 
 from keyquorum_coordinator.ledger.witnessing.round import Round
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
-from tests.integration.ledger.test_coordinator_witnesses import Scene, outcomes
 from tests.support.custodian import THREE, build_committee
-
-NINE = tuple((f"{each}-1", each.upper()) for each in ("at", "be", "ch", "de", "dk", "fi", "is", "no", "se"))
+from tests.support.logs.monitors import NINE
+from tests.support.logs.witnesses import Scene, outcomes
 
 
 @asynccontextmanager

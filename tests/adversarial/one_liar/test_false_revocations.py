@@ -15,14 +15,15 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
-from tests.adversarial.custodians import test_old_backups_and_disks as old
-from tests.adversarial.ledger.test_owners_changes import lying_list
 from tests.support.ceremonies import refused
+from tests.support.restores import custodians as old
+from tests.support.restores.custodians import scene
+from tests.support.rights.owners_changes import lying_list
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.transitions import DAY, vouch
 
-scene = old.scene
+__all__ = ["scene"]
 
 
 def upgrade(scene):

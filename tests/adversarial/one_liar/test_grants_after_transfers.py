@@ -19,15 +19,15 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_custodian.release.data_sets import Data
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_protos.v1 import sealing_pb2 as pb
-from tests.adversarial.one_liar.test_names_of_an_heir import dora, heir, older, owners, scene, with_bob
-from tests.adversarial.one_liar.test_teams_of_an_heir import granted_job, local
-from tests.adversarial.owners.test_delegates import Team
-from tests.adversarial.promises.test_keys_as_stated import fails
-from tests.adversarial.reports.test_false_stored_headers import bobs_profile, connect
-from tests.adversarial.reports.test_forged_by_former_members import everywhere, forge
 from tests.support.ceremonies import refused
+from tests.support.keys.earlier_quorums import bobs_profile, with_bob
+from tests.support.keys.former_members import everywhere, forge
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.rights.services import owners
+from tests.support.rights.successors import dora, granted_job, heir, local
+from tests.support.rights.teams import Team
+from tests.support.rights.transfers import AlicesService
 from tests.support.scenes.changes import enter, owners_change
-from tests.unit.gate.test_heirs_at_the_gate import AlicesService
 
 __all__ = ["dora", "heir", "local", "older", "owners", "scene", "with_bob"]
 

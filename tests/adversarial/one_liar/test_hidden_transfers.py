@@ -9,10 +9,10 @@ from keyquorum.data.listing import Listing
 from keyquorum_core.changes.owners import DataSetValue, data_set_topic, ended
 from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.errors import Reason
-from tests.adversarial.one_liar.test_teams_of_an_heir import local
-from tests.adversarial.one_liar.test_two_quorums import TwoQuorums
-from tests.adversarial.transitions.test_former_heirs import adds_grant
 from tests.support.ceremonies import refused
+from tests.support.logs.reads_in_a_fork import TwoQuorums
+from tests.support.rights.successors import local
+from tests.support.rights.transfers import adds_grant
 
 __all__ = ["local"]
 

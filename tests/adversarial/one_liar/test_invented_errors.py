@@ -11,22 +11,13 @@ from keyquorum.admin.operators import ceremonies
 from keyquorum.admin.operators.subjects import resolve
 from keyquorum.cluster.connection import Connection
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from tests.adversarial.promises.test_keys_as_stated import fails
-from tests.adversarial.reports.test_false_stored_headers import (
-    bobs_profile,
-    connect,
-    older,
-    on_wire,
-    owners,
-    push,
-    scene,
-    warnings,
-    with_bob,
-)
-from tests.e2e.operating.test_approvals import derive, guarded
+from tests.support.boards.processes import derive, guarded
 from tests.support.cluster import KEY
 from tests.support.custodian import PASSPHRASE
+from tests.support.keys.earlier_quorums import bobs_profile, on_wire, push, warnings, with_bob
+from tests.support.keys.live_cluster import connect, fails, older, scene
 from tests.support.lies import liar
+from tests.support.rights.services import owners
 
 __all__ = ["guarded", "older", "owners", "scene", "with_bob"]
 

@@ -12,50 +12,16 @@ from keyquorum.console.rendering import render
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
-from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_core.policy.bundle import PolicyBundle, policy_kind
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import DAY, OPERATORS, agree, key_of, owners_at
-from tests.adversarial.operators.test_one_hostile_operator import next_members
-from tests.adversarial.operators.test_successors_of_void_documents import stated
-from tests.adversarial.operators.test_unseen_and_void_documents import post
+from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.policy.bundle import PolicyBundle
 from tests.support import policies
+from tests.support.boards.founded import DAY, OPERATORS, agree, founded, key_of, owners_at, scene
+from tests.support.boards.hostile_operator import next_members, post, stated
+from tests.support.boards.misleading_documents import RULE, SAME, cosigned, edited_policy, in_use, permits
 
-founded, scene = hidden.founded, hidden.scene
-SAME = {"classifications": ["research", "medical"]}
-RULE = 'when { resource.classification == "medical" }\nunless { !principal.development }'
+__all__ = ["founded", "scene"]
+
 SANCTIONS = "sanctions-list"
-
-
-def in_use(scene, kind):
-    scene.deliver("ch-1")
-    found = peek_bulletin((scene.root / "ch-1/bulletins" / f"{kind}.json").read_bytes())
-    with scene.custodian("ch-1") as node:
-        assert node.bulletins.digest(kind) == found.digest
-    return found
-
-
-def permits(scene, **request):
-    engine = policy_kind(policies.CUSTODIAN).read(in_use(scene, "policy"))
-    return engine.decide_afresh(policies.release(**request))[0]
-
-
-def edited_policy(scene, old, new):
-    last = scene.board.register.last(CUSTODIANS_POLICY)
-    files = dict(last.body["policies"])
-    files["medical.cedar"] = files["medical.cedar"].replace(old, new)
-    return replace(last.content, version=last.version + 1, replaces=last.digest, body={**last.body, "policies": files})
-
-
-def cosigned(scene, made):
-    """per proposes it. Returns what quinn and the admin of ch-1 have read before they agreed."""
-    scene.deliver("ch-1").choose("review")
-    post(scene, made, "per")
-    in_inbox = scene.client("quinn", "sign", made.digest)
-    delivery = scene.deliver("ch-1")
-    ((document, in_review),) = delivery.waiting()
-    delivery.approve(document)
-    return in_inbox, "\n".join(in_review)
 
 
 @pytest.mark.parametrize("twin", ["medic\u0430l", "medi\u034fcal", "medical\ufe0f"])

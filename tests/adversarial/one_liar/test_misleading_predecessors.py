@@ -12,16 +12,13 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import DAY, agree, key_of, owners_at
-from tests.adversarial.one_liar.test_misleading_differences import RULE, SAME, cosigned, edited_policy, permits
-from tests.adversarial.operators.test_one_hostile_operator import next_members, next_roster
-from tests.adversarial.operators.test_successors_of_void_documents import stated
-from tests.adversarial.operators.test_unseen_and_void_documents import post
 from tests.support import policies
+from tests.support.boards.founded import DAY, agree, founded, key_of, owners_at, scene
+from tests.support.boards.hostile_operator import next_members, next_roster, post, stated
+from tests.support.boards.misleading_documents import RULE, SAME, cosigned, edited_policy, permits
 from tests.support.ceremonies import refused
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
 
 
 def revoke(scene, target, slot):

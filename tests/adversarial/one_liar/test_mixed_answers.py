@@ -17,11 +17,13 @@ from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, UnavailableError
-from tests.adversarial.one_liar.test_names_of_an_heir import dora, heir, older, owners, scene, with_bob
-from tests.adversarial.one_liar.test_two_quorums import TwoQuorums, local
-from tests.adversarial.reports.test_false_stored_headers import bobs_profile
-from tests.adversarial.transitions.test_former_heirs import adds_grant
 from tests.support.data_sets import SECRET
+from tests.support.keys.earlier_quorums import bobs_profile, with_bob
+from tests.support.keys.live_cluster import older, scene
+from tests.support.logs.reads_in_a_fork import TwoQuorums
+from tests.support.rights.services import owners
+from tests.support.rights.successors import dora, heir, local
+from tests.support.rights.transfers import adds_grant
 from tests.support.scenes.changes import owners_change
 from tests.support.scenes.gate import START
 

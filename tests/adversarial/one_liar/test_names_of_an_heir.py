@@ -23,37 +23,15 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_protos.v1 import reviews_pb2 as pb
-from tests.adversarial.owners.test_delegates import own
-from tests.adversarial.promises.test_keys_as_stated import fails
-from tests.adversarial.reports.test_false_stored_headers import (
-    bobs_profile,
-    connect,
-    older,
-    owners,
-    push,
-    scene,
-    with_bob,
-)
 from tests.support.ceremonies import refused
 from tests.support.data_sets import SECRET
+from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.rights.services import owners
+from tests.support.rights.successors import dora, heir
+from tests.support.rights.teams import own
 
-__all__ = ["older", "own", "owners", "scene", "with_bob"]
-
-
-@pytest.fixture
-def dora(owners):
-    return owners.new("dora")
-
-
-@pytest.fixture
-async def heir(owners, dora, monkeypatch):
-    """Alice's client for the name dora, which she has inherited."""
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
-    await owners.transfer(dora, owners.alice)
-    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
-    async with connect(owners.scene) as client:
-        monkeypatch.delenv("KEYQUORUM_FOR")
-        yield client
+__all__ = ["dora", "heir", "older", "own", "owners", "scene", "with_bob"]
 
 
 async def test_a_request_is_not_for_an_heirs_other_name(owners, dora, heir, monkeypatch, tmp_path):

@@ -16,17 +16,18 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import Operator, sign_roster
-from tests.adversarial.coordinator import test_replaced_keys as replaced
-from tests.adversarial.ledger.test_hidden_changes import agree
-from tests.adversarial.one_liar.test_unseen_effects import MACHINE, SAME, removal, unchanged_file
-from tests.adversarial.operators.test_successors_of_void_documents import stated
-from tests.adversarial.operators.test_unseen_and_void_documents import post
-from tests.adversarial.owners import test_unwanted_transfers as unwanted
 from tests.support.board import PASSPHRASE, command
+from tests.support.boards.founded import agree, founded, scene
+from tests.support.boards.hostile_operator import post, stated
+from tests.support.boards.misleading_documents import MACHINE, SAME, removal, unchanged_file
+from tests.support.boards.replaced_keys import theft
+from tests.support.rights import sessions as unwanted
+from tests.support.rights.sessions import scene as owners
 from tests.support.scenes.changes import enter, signed_statements
 from tests.support.scenes.transfers import PERIOD
 
-founded, scene, theft, owners = replaced.founded, replaced.scene, replaced.theft, unwanted.scene
+__all__ = ["founded", "owners", "scene", "theft"]
+
 TERMINAL = Mock(stdin=Mock(isatty=lambda: True))
 
 

@@ -1,90 +1,12 @@
 """No one without a job's key passes off a result as held for review. The rule is "2 of 3"."""
 
-import asyncio
-import copy
-import hashlib
-import io
 from contextlib import closing
-from dataclasses import replace
-from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.cluster.progress import silent
-from keyquorum.jobs.packed import packing
-from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job.artifact import binding, encrypt_stream
-from keyquorum_core.job.manifest import ArtifactDigest, peek_manifest
-from keyquorum_core.ledger.tlog_proof import TlogProof
-from keyquorum_core.release.protocol import Leaf
-from keyquorum_gpu_worker.attempt.holding import Holder
 from keyquorum_gpu_worker.job_end import Ending
-from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.adversarial.transitions.test_older_results import Site
-
-
-class Robbed(Site):
-    """``old`` has the custodians' keys in the roster of the epoch, and ``new`` those in the present one."""
-
-    def __init__(self, folder, data, before_upgrade=False):
-        def with_data(settings, _):
-            return replace(settings, options=replace(settings.options, data=data))
-
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(packing, "with_digests", with_data)
-            super().__init__(folder, before_upgrade=before_upgrade)
-        self.new = self._identities()
-
-    def _identities(self):
-        return {name: node.keystore.identity() for name, node in self.committee.nodes.items()}
-
-    def _run(self):
-        self.old = self._identities()
-        super()._run()
-
-    def receipts_of(self, signers, job, leaf):
-        signing = copy.copy(self)
-        signing.job = job
-        nodes = {name: Mock(**{"keystore.identity.return_value": key}) for name, key in signers.items()}
-        signing.leaf, signing.committee = leaf, SimpleNamespace(cluster=self.committee.cluster, nodes=nodes)
-        return map(signing._receipt, signers)
-
-    def unpack(self, signers, leaf, index, outcome, artifacts):
-        log = self.committee.ledger
-        proof = TlogProof(index, log.inclusion(index).proof, log.cosigned().encode()).encode()
-        receipts = self.receipts_of(signers, self.job, leaf)
-        message = pb.Outcome(**outcome, leaf_proof=proof, receipts=receipts, committee=self.proof())
-        sections, path = (message.SerializeToString(), artifacts["log"], artifacts["result"]), self.folder / "r.kqr"
-        path.write_bytes(packing._RESULT_MAGIC + b"".join(map(packing.framed, sections)))
-        own = self.committee.roster, self.committee.owner, silent, self.folder / "job.key"
-        with asyncio.run(packing.unpack(self.folder / "job.kqj", path, *own)) as result:
-            return dict(result.files)
-
-    def unpack_held(self, signers, log_key=bytes(32), log=None):
-        """The result is made from public values, the ledger's keys and those of ``signers``."""
-        committee, envelope, job = self.committee, self.outcome["job"].manifest, self.job.job_id
-        manifest = peek_manifest(envelope)
-        worker = SimpleNamespace(recipient=RecipientKey.generate(), identity=Identity.generate())
-        evidence = committee.evidence(worker.recipient, worker.identity)
-        request = committee.worker_request(evidence, envelope)  # only enters the leaf
-        leaf = Leaf.parse(request.leaf)
-        end = Ending(job, worker, leaf.time, ())
-        end.outcome, end.exit_code = "completed", 0
-        (answer := self.folder / "answer").write_bytes(b"chosen")
-        owner = Reviewer(manifest.owner, manifest.owner_identity, manifest.owner_hpke)
-        with (self.folder / "held").open("w+b") as sink:
-            Holder(job, manifest, [owner], {"answer": 6}, sink).seal(end, {"answer": (answer, 6, False)})
-        encrypt_stream(log_key, io.BytesIO(b"held"), made := io.BytesIO(), binding(job, "log", end.maker))
-        artifacts = {"log": log or made.getvalue(), "result": (self.folder / "held").read_bytes()}
-        for kind, data in artifacts.items():
-            end.artifacts[kind] = ArtifactDigest(hashlib.sha256(data).hexdigest(), len(data))
-        end.sign(leaf.time)
-        outcome = self.outcome | {"leaf": request.leaf, "evidence": evidence, "statement": end.statement}
-        return self.unpack(signers, leaf, request.inclusion.index, outcome, artifacts)
+from tests.support.jobs.older_results import Robbed, mixed
 
 
 @pytest.fixture(scope="module", params=[{}, {"/data": "a" * 64}], ids=["without data", "with data"])
@@ -93,10 +15,6 @@ def site(request, tmp_path_factory):
     made.has_data = bool(request.param)
     yield made
     made.committee.close()
-
-
-def mixed(site):
-    return {"is-1": site.old["is-1"], "no-1": site.new["no-1"]}
 
 
 def test_one_replaced_key_and_one_present_key_forge_no_result(site):

@@ -10,13 +10,12 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import PLAN_LIFETIME, Kind
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.operators.roster import RELEASE
-from tests.adversarial.ceremonies.test_lying_custodians import LIAR, NO, destroy, four, refuses, until
-from tests.adversarial.ceremonies.test_spared_epochs import approving
-from tests.adversarial.one_liar.test_abandoned_ceremonies import resume
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
-from tests.adversarial.reports.test_earlier_quorums import give_policy
 from tests.support.ceremonies import order
 from tests.support.custodian import build_committee
+from tests.support.keys.earlier_quorums import give_policy
+from tests.support.keys.erasures import approving
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.keys.lying_custodians import LIAR, NO, destroy, four, refuses, resume, until
 from tests.support.scenes.ceremony_scene import open_scene, refusal
 
 __all__ = ["four", "older", "scene"]

@@ -5,79 +5,33 @@ from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
-import pytest
-
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.jobs.grants.named_data import find_data
 from keyquorum_coordinator.jobs.releasing.grants import Grants
 from keyquorum_core.changes.approvals import Approval, Asker
-from keyquorum_core.changes.delegations import Delegation, Delegations
-from keyquorum_core.changes.owners import DataSetValue, ListedGrant, Notice
+from keyquorum_core.changes.owners import DataSetValue, Notice
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice, slots_file
-from keyquorum_core.job.manifest import sign_manifest
-from keyquorum_core.job.options import JobOptions
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_local.layout import SERVICES
 from keyquorum_protos.v1 import sealing_pb2 as pb
-from tests.adversarial.one_liar.test_names_of_an_heir import dora, heir, older, owners, scene, with_bob
-from tests.adversarial.owners.test_delegates import Team
-from tests.adversarial.promises.test_keys_as_stated import fails
-from tests.adversarial.reports.test_false_stored_headers import bobs_profile, connect
-from tests.adversarial.reports.test_forged_by_former_members import everywhere, forge
 from tests.support import policies
 from tests.support.ceremonies import refused
+from tests.support.keys.earlier_quorums import bobs_profile, with_bob
+from tests.support.keys.former_members import everywhere, forge
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.rights.services import owners
+from tests.support.rights.successors import dora, granted_job, heir, local
+from tests.support.rights.transfers import AlicesService
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.gate import START
-from tests.support.scenes.transfers import Scene
-from tests.unit.gate.test_heirs_at_the_gate import AlicesService
 
-__all__ = ["dora", "heir", "older", "owners", "scene", "with_bob"]
-
-
-@pytest.fixture
-def local(tmp_path):
-    made = Scene(tmp_path)
-    yield made
-    made.committee.close()
-
-
-def granted_job(local, **limits):
-    """Bob inherits the hospital, and grants it his own data. Alice is its member. Returns her job and its input."""
-    local.transfer()
-    committee, bob, alice = local.committee, local.bob.identity, local.committee.owner.identity
-    header, end = local.sealed(local.bob), START + 9999
-    grant = Grant(header.digest, "hospital", START, end, "0" * 32, to_identity=bob.public.fingerprint, listed=True)
-    grant = replace(grant, **limits)
-    member = Delegation(
-        name="alice",
-        fingerprint=alice.public.fingerprint,
-        actions=("submit", "use-data"),
-        not_after=end,
-        nonce="0" * 32,
-    )
-    listed = (ListedGrant.of(grant),)
-    for value in (
-        Delegations(owner="hospital", identity=bob.public, delegations=(member,)),
-        DataSetValue(owner="bob", identity=bob.public, name="cohort", digest=header.digest, grants=listed),
-    ):
-        enter(committee, owners_change(committee, bob, value))
-    local.hospital = local.heir
-    keys = Team.acting(local, alice, "alice")
-    key = Team.job_key(local, keys).encoded
-    options = JobOptions(sealed_key=key, delegate=keys.delegate, data={"/d": header.digest})
-    job = committee.manifest(owner="hospital", owner_identity=bob.public, options=options)
-    given = DataInput(header.encoded, grant.sign(bob))
-    request = Team.logged(local, sign_manifest(job, alice), local.evidence, (given,), data=options.data_sets)
-    assert local.outcome(request) == "ok"
-    return job, given
+__all__ = ["dora", "heir", "local", "older", "owners", "scene", "with_bob"]
 
 
 def test_a_worker_enforces_a_grant_between_an_heirs_names(local):

@@ -13,14 +13,13 @@ from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
-from tests.adversarial.notices.test_reads_in_a_fork import witnessed
-from tests.adversarial.one_liar.test_teams_of_an_heir import local
-from tests.adversarial.owners.test_unwanted_transfers import session_of
-from tests.adversarial.transitions.test_former_heirs import adds_grant
-from tests.adversarial.transitions.test_overlapping_commands import delay
-from tests.adversarial.transitions.test_rival_identities import by_name, listing_of
 from tests.support.ceremonies import refused
 from tests.support.data_sets import SECRET
+from tests.support.keys.held_requests import delay
+from tests.support.logs.reads_in_a_fork import witnessed
+from tests.support.rights.sessions import by_name, listing_of, session_of
+from tests.support.rights.successors import local
+from tests.support.rights.transfers import adds_grant
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.gate import START
 from tests.support.scenes.transitions import vouch

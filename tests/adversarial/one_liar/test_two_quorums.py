@@ -4,76 +4,28 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock
 
 from keyquorum.cluster.heirs import is_own
 from keyquorum.data import storage_methods
 from keyquorum.data.listing import Listing
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.data.store import Entry, Store
-from keyquorum_core.changes import waiting
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
-from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import displaced, transferred
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
-from tests.adversarial.notices.test_reads_in_a_fork import witnessed
-from tests.adversarial.one_liar.test_teams_of_an_heir import local
-from tests.adversarial.owners.test_unwanted_transfers import session_of
-from tests.adversarial.transitions.test_former_heirs import adds_grant
-from tests.adversarial.transitions.test_rival_identities import pushes
 from tests.support.ceremonies import refused
 from tests.support.data_sets import SECRET, sealing_key_of
+from tests.support.logs.reads_in_a_fork import TwoQuorums
+from tests.support.rights.sessions import pushes
+from tests.support.rights.successors import local
+from tests.support.rights.transfers import adds_grant
 from tests.support.scenes.changes import enter, owners_change
-from tests.support.scenes.transfers import PERIOD
 from tests.support.scenes.transitions import vouch
 
 __all__ = ["local"]
-
-
-class TwoQuorums:
-    """The first custodian is honest and behind. The third is corrupt, and sides with it if ``is_stale`` says so."""
-
-    def __init__(self, scene):
-        self.scene = scene
-        self.committee, self.liar = witnessed(scene)
-        self.is_stale = lambda topics, contents: False
-
-    def decides(self, *contents):
-        for each in contents:
-            self.committee.ledger.enter(each)
-        vouch(self.committee, self.committee.ids[1:], ["w1"])
-
-    def ends(self, *transfers):
-        self.committee.clock.now += PERIOD
-        self.decides(*(word for each in transfers for word in self.scene.words_for(each)))
-        for each in transfers:
-            marks = [node.changes.newest(waiting.topic(name_of(each).digest)) for node in self.committee.nodes.values()]
-            assert [mark.means == waiting.OVER for mark in marks] == [False, True, True]
-
-    def session(self, keys, header):
-        made = session_of(self.scene, keys, header)
-        made.changes = lambda _: self._changes()
-        return made
-
-    def _changes(self):
-        changes, nodes = self.liar.changes(), self.committee.nodes
-        (behind, honest, corrupt), ask = self.committee.ids, changes.ask
-
-        async def routed(topics, digests=(), *, contents=False):
-            side = behind if self.is_stale(topics, contents) else honest
-            self.liar.names = [side, corrupt]
-            with patch.object(nodes[corrupt].changes, "states_of", nodes[side].changes.states_of):
-                return await ask(topics, digests, contents=contents)
-
-        async def entered(content, *, restricts=False):
-            self.liar.names = [honest, corrupt]
-            self.decides(content)
-            return await self.liar.enter(content, restricts=restricts)
-
-        changes.ask, changes.enter = routed, entered
-        return changes
 
 
 def second_chain(scene, lost):

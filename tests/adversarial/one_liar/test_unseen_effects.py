@@ -17,28 +17,15 @@ from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import policy_kind
 from keyquorum_runtime.joining.differences import differences
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import OPERATORS, owners_at
-from tests.adversarial.one_liar.test_misleading_differences import RULE, SAME, edited_policy
-from tests.adversarial.operators.test_one_hostile_operator import next_members
-from tests.adversarial.operators.test_successors_of_void_documents import stated
-from tests.adversarial.operators.test_unseen_and_void_documents import post
 from tests.support import policies
-from tests.unit.gate import test_approvals as approvals
+from tests.support.boards.founded import founded, owners_at, scene
+from tests.support.boards.hostile_operator import next_members, post, stated
+from tests.support.boards.misleading_documents import MACHINE, RULE, edited_policy, removal, unchanged_file
+from tests.support.rights.approvals import scene as asking
+from tests.support.rights.approvals import shared
+from tests.support.scenes import gate
 
-founded, scene = hidden.founded, hidden.scene
-shared, asking = approvals.shared, approvals.scene
-MACHINE = {"region": "eu", "hardware": {"sev-snp": ["ab" * 64]}}
-
-
-def unchanged_file(scene):
-    return {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory"), **SAME}
-
-
-def removal(scene):
-    body = scene.board.members()
-    del body["owner mallory"]
-    return next_members(scene, body=body, issued_at=int(time.time()) - 3600)
+__all__ = ["asking", "founded", "scene", "shared"]
 
 
 def test_a_cosigner_is_told_that_a_list_cancels_two_withheld_ones(scene, monkeypatch):
@@ -84,7 +71,7 @@ def test_an_approver_sees_letters_that_look_alike_or_are_invisible(asking, twin)
     asked = ApprovalRequest(
         owner="alice", identity=job.signer, to=("bob",), reason="x", not_after=1, document=manifest.payload(job)
     )
-    opened = open_request(asked.signed(asking.people["alice"], roster, approvals.gate.START), roster.cluster_id)
+    opened = open_request(asked.signed(asking.people["alice"], roster, gate.START), roster.cluster_id)
     assert twin not in "".join(opened.record("bob", {}).changes)
 
 

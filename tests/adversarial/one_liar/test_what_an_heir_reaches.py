@@ -14,11 +14,13 @@ from keyquorum.data.store import Store
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
-from tests.adversarial.one_liar.test_teams_of_an_heir import dora, heir, local, older, owners, scene, with_bob
-from tests.adversarial.one_liar.test_two_quorums import TwoQuorums
-from tests.adversarial.owners.test_unwanted_transfers import session_of
-from tests.adversarial.reports.test_false_stored_headers import bobs_profile, connect, push
-from tests.adversarial.transitions.test_former_heirs import adds_grant
+from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.logs.reads_in_a_fork import TwoQuorums
+from tests.support.rights.services import owners
+from tests.support.rights.sessions import session_of
+from tests.support.rights.successors import dora, heir, local
+from tests.support.rights.transfers import adds_grant
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.gate import START
 from tests.support.scenes.transitions import vouch

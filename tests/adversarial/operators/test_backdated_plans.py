@@ -1,18 +1,18 @@
 """One operator chooses the date in a rotation's plan, up to eight days back."""
 
-# ruff: noqa: F811
-
 import pytest
 
 from keyquorum import Reason
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from tests.adversarial.operators.test_one_holder import everywhere, finish, scene  # noqa: F401
-from tests.adversarial.operators.test_owners_added_by_hand import by_hand, fresh
 from tests.support import policies
+from tests.support.boards.by_hand import by_hand, fresh
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.custodian import build_committee
+from tests.support.keys.one_holder import everywhere, finish, scene
 from tests.support.scenes.gate import START, Clock
+
+__all__ = ["scene"]
 
 DAY = 86400
 

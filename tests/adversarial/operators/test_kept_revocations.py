@@ -2,29 +2,14 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
-from tests.adversarial.custodians.test_old_backups_and_disks import offers
-from tests.adversarial.operators.test_lost_revocations import X, Y, revoke
-from tests.support.custodian import THREE
-from tests.support.scenes.changes import ask, enter
-from tests.support.scenes.transfers import Scene
-from tests.support.scenes.transitions import FIVE, continue_log, next_roster, vouch
+from tests.support.restores.revocations import answer, in_force, world
+from tests.support.restores.skipped_documents import X, Y, revoke
+from tests.support.scenes.changes import enter
+from tests.support.scenes.transitions import continue_log, next_roster, vouch
 
-
-@pytest.fixture(params=[(THREE, 2), (FIVE, 3)], ids=["2of3", "3of5"])
-def world(tmp_path, request):
-    made = Scene(tmp_path / "cluster", *request.param)
-    made.thief = made.hospital.identity.public.fingerprint
-    enter(made.committee, *offers(made.committee))
-    yield made
-    made.committee.close()
-
-
-def in_force(world, content):
-    digest = peek_bulletin(content).digest
-    return ask(world.committee, changes=[digest]).confirmation(digest, restricts=True).outcome is Outcome.IN_FORCE
+__all__ = ["world"]
 
 
 def lose(world, content):
@@ -33,11 +18,6 @@ def lose(world, content):
     enter(world.committee, content)
     assert in_force(world, content)
     world.continues(*before)
-
-
-def answer(world):
-    world.passes(0)
-    return world.asks(world.hospital)
 
 
 def test_it_outlasts_a_new_roster_and_another_continuation(world):

@@ -2,26 +2,13 @@
 
 import pytest
 
-from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.revocations import successor
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.revocations import Revocation
-from tests.adversarial.operators import test_skipped_documents as skipped
+from tests.support.restores.skipped_documents import X, Y, revoke, world
 from tests.support.scenes.changes import ask, enter
 
-world, X, Y = skipped.world, skipped.X, skipped.Y
-
-
-def revoke(world, previous, subject, target="owner", **how):
-    """The list that `keyquorum revoke` makes, ten seconds later."""
-    c = world.committee
-    c.clock.now += 10
-    now, before = int(c.clock()), previous and peek_bulletin(previous)
-    how = {"lift": False, "signers": [c.operator.identity], "lineage": Lineage(c.roster.cluster_id, before)} | how
-    entry = Revocation(target, subject, "a reason", now)
-    return successor(before, "demo", entry, now=now, expires_at=now + 10**6, **how)[1]
+__all__ = ["world"]
 
 
 @pytest.mark.parametrize("first", [True, False])

@@ -8,26 +8,14 @@ import pytest
 
 from keyquorum.admin.inbox import custodians
 from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, Outcome
-from keyquorum_core.changes.statement import Question
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_custodian.config import load_config
-from keyquorum_custodian.server.calls.statements import state
 from keyquorum_custodian.trust import delivery
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import agree, owners_at
-from tests.adversarial.operators.test_one_hostile_operator import SAME
+from tests.support.boards import founded as hidden
+from tests.support.boards.founded import founded, owners_at, scene
+from tests.support.boards.hostile_operator import SAME, held_back, listed
 
-founded, scene = hidden.founded, hidden.scene
-
-
-def listed(scene, *owners):
-    (item,) = agree(scene, owners=owners, **SAME)
-    scene.enter_signed()
-    return item.digest
-
-
-def held_back(node):
-    return state(node, Question("0" * 32)).held_back
+__all__ = ["founded", "scene"]
 
 
 def test_a_list_is_held_back_until_its_new_owner_is_served(scene):

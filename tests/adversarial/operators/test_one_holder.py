@@ -1,37 +1,16 @@
 """Late plans, kept transfers and former heirs give an epoch no second holder, and take it from no one."""
 
-from dataclasses import replace
-
 import pytest
 
 from keyquorum_core.errors import Reason
-from tests.adversarial.operators.test_owners_added_by_hand import by_hand, fresh
+from tests.support.boards.by_hand import by_hand, fresh
 from tests.support.ceremonies import Make, Rebuild
 from tests.support.custodian import THREE
+from tests.support.keys.one_holder import everywhere, finish, scene
 from tests.support.scenes.changes import enter
-from tests.support.scenes.transfers import PERIOD, Scene
+from tests.support.scenes.transfers import PERIOD
 
-
-@pytest.fixture
-def scene(tmp_path, request):
-    made = Scene(tmp_path / "c", *getattr(request, "param", ()))
-    made.lists()
-    yield made
-    made.committee.close()
-
-
-def everywhere(scene, keys, key_id="key-3", epoch=1):
-    found = set()
-    for node in scene.committee.nodes.values():
-        scene.node = node
-        found.add(scene.asks(replace(keys, name="dora"), key_id=key_id, epoch=epoch))
-    scene.passes(0)
-    return found
-
-
-def finish(scene, making):
-    making.confirm()
-    enter(scene.committee, making.certificate)
+__all__ = ["scene"]
 
 
 def test_a_former_heir_gets_no_epoch_that_an_added_owner_has_had_since(scene):

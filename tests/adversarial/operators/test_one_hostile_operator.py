@@ -23,31 +23,11 @@ from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.differences import differences, names_keys_of
 from keyquorum_runtime.joining.install import install_roster
 from keyquorum_runtime.tls.pairs import is_one_of
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import agree, key_of
+from tests.support.boards.founded import agree, founded, key_of, scene
+from tests.support.boards.hostile_operator import SAME, next_members, next_roster, remove_per, rewrapped
 from tests.support.ceremonies import refused
 
-founded, scene = hidden.founded, hidden.scene
-SAME = {"classifications": ["research", "medical"]}
-
-
-def next_members(scene, **changes):
-    last = scene.board.register.accepted[MEMBERS]
-    return replace(last.content, **{"version": last.version + 1, "replaces": last.digest, **changes})
-
-
-def next_roster(scene, **changes):
-    old = scene.board.register.roster
-    return replace(old, version=old.version + 1, previous=old.digest, first_roster=old.cluster_id, **changes)
-
-
-def remove_per(scene):
-    return scene.apply(operators=scene.words("olga", "quinn"), **SAME)
-
-
-def rewrapped(pem):
-    first, second, *rest = pem.splitlines()
-    return "\n".join([first, second[:7], second[7:], *rest])
+__all__ = ["founded", "scene"]
 
 
 def mutations(value):

@@ -8,7 +8,6 @@ import pytest
 
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_core.joining.register import Register
@@ -16,7 +15,8 @@ from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.server import serve
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.adversarial.owners.test_inherited_notices import counted
+from tests.support.boards.by_hand import by_hand, fresh
+from tests.support.keys.notices import counted
 from tests.support.scenes import transfers
 from tests.support.scenes.changes import acceptance, enter
 
@@ -36,17 +36,6 @@ def scene(tmp_path, monkeypatch, mode):
 
 
 modes = pytest.mark.parametrize("mode", ["shown", "withheld"])
-
-
-def fresh(scene):
-    return replace(scene.hospital, name="dora", identity=Identity.generate())
-
-
-def by_hand(scene):
-    keys = fresh(scene)
-    scene.remove("dora")
-    scene.owner_add(keys)
-    return keys
 
 
 def finish(scene, transfer):

@@ -1,47 +1,15 @@
 """What `revoke` says of a listed subject. Commands, board and custodian are real; statements are stand-ins."""
 
-import asyncio
-from contextlib import nullcontext
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.operators import revocations
-from keyquorum.cluster.profile import load_profile
-from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import key_of
-from tests.adversarial.operators.test_one_hostile_operator import SAME
-from tests.adversarial.operators.test_successors_of_void_documents import stated
-from tests.adversarial.operators.test_unseen_and_void_documents import ALICE, JOB, post, two_lists
+from tests.support.boards.founded import founded, scene
+from tests.support.boards.hostile_operator import ALICE, JOB, SAME, post, stated, two_lists
+from tests.support.boards.revocations import in_use, run
 
-founded, scene = hidden.founded, hidden.scene
-
-
-def run(scene, patch, who, newest, held, signers, *words):
-    """The real command and fetch. Only the ledger's list ``newest`` is confirmed; the coordinator shows ``held``."""
-    reading = Mock(content=lambda _: newest.envelope, statements=Mock(newest=lambda _: newest))
-    patch.setattr(revocations, "Changes", lambda *_: Mock(ask=AsyncMock(return_value=reading)))
-    patch.setattr(revocations, "_stated", lambda held, *_: held)
-    patch.setattr(revocations.HeldRevocations, "is_confirmed", property(lambda x: x.document.digest == newest.digest))
-    answer = pb.RevocationsState(document=sign_bulletin(held, [key_of(scene, each) for each in signers]))
-    scene.inbox(who).view()
-    profile = load_profile(scene.root / who / "profile.toml")
-    client = Mock(
-        revocations=lambda: asyncio.run(revocations.fetch(Mock(unary=AsyncMock(return_value=answer)), profile))
-    )
-    client.revoke.side_effect = UnavailableError(Reason.UNAVAILABLE, "the coordinator keeps the list")
-    patch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
-    return scene.client(who, "revoke", *words, "--reason", "probe", "--unknown")
-
-
-def in_use(scene):
-    scene.deliver("ch-1")
-    with scene.custodian("ch-1") as node:
-        return node.withdrawn.current()
+__all__ = ["founded", "scene"]
 
 
 @pytest.mark.parametrize("source", ["board", "lapsed"])

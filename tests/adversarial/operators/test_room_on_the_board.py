@@ -18,12 +18,11 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import Operator, sign_roster
 from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.member import Member
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import OPERATORS, key_of
-from tests.adversarial.operators.test_one_hostile_operator import next_members, next_roster, remove_per
+from tests.support.boards.founded import OPERATORS, founded, key_of, scene
+from tests.support.boards.hostile_operator import next_members, next_roster, remove_per
 from tests.support.ceremonies import refused
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
 
 
 def of_size(scene, size):

@@ -11,10 +11,10 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import coordinator_pb2 as cpb
-from tests.adversarial.transitions.test_older_results import Site
 from tests.support.ceremonies import Make
 from tests.support.custodian import PASSPHRASE, build_committee
 from tests.support.data_sets import sealing_key_of
+from tests.support.jobs.older_results import Site
 from tests.support.scenes import transitions as t
 from tests.support.scenes.changes import enter, let_ledger_decide
 

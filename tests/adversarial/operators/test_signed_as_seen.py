@@ -4,12 +4,12 @@ import pytest
 
 from keyquorum.admin.inbox import Inbox
 from keyquorum_core.operators.bulletin import peek_bulletin
-from tests.e2e.operating import test_joining as joining
-from tests.e2e.operating.test_joining import opened, until
+from tests.support.boards.processes import cluster, opened, until
 from tests.support.cluster import KEY, Running, eventually, sign_again
 from tests.support.lies.stage import Person, open_stage
 
-cluster = joining.cluster
+__all__ = ["cluster"]
+
 pytestmark = pytest.mark.timeout(200)
 
 

@@ -4,32 +4,17 @@ from unittest.mock import Mock
 
 import pytest
 
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.operator.policy_files import leave_document
-from tests.adversarial.custodians.test_old_backups_and_disks import (
-    ME,
-    bring_back,
-    copy_disk,
-    offers,
-    reset_disk,
-)
-from tests.adversarial.ledger import test_documents_in_ledger as documents
+from tests.support.logs.documents import cluster
+from tests.support.restores.custodians import ME, bring_back, copy_disk, reset_disk
+from tests.support.restores.skipped_documents import X, Y, body, world
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter
-from tests.support.scenes.transfers import Scene
 
-cluster = documents.cluster
-
-body, X, Y = documents.Cluster.body_revoking, "c" * 64, "d" * 64
-
-
-@pytest.fixture
-def world(tmp_path):
-    made = Scene(tmp_path / "cluster")
-    enter(made.committee, *offers(made.committee))
-    yield made
-    made.committee.close()
+__all__ = ["cluster", "world"]
 
 
 @pytest.mark.parametrize("how", ["away", "disk", "backup"])
@@ -59,7 +44,7 @@ def test_the_review_does_not_compare_with_a_refused_file(cluster):
     cluster.enter(first := cluster.policy("medical"))
     cluster.review.choose("review")
     lax = cluster.policy(after=first)
-    cluster.review.file("policy").write_bytes(sign_bulletin(peek_bulletin(lax), [documents.Identity.generate()]))
+    cluster.review.file("policy").write_bytes(sign_bulletin(peek_bulletin(lax), [Identity.generate()]))
     cluster.enter(lax)
     assert cluster.ask("medical") is Reason.POLICY
     ((document, lines),) = cluster.review.waiting()

@@ -8,31 +8,18 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.inbox.custodians import SLOTS
 from keyquorum.admin.operators import revocations
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.errors import Reason
-from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS, Document
+from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.revocations import Revocations, check_follows
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import key_of
-from tests.adversarial.operators.test_one_hostile_operator import SAME, next_members, remove_per
-from tests.adversarial.operators.test_unseen_and_void_documents import ALICE, JOB, post, two_lists
+from tests.support.boards.founded import founded, key_of, scene
+from tests.support.boards.hostile_operator import ALICE, JOB, SAME, next_members, post, remove_per, stated, two_lists
 from tests.support.ceremonies import refused
 
-founded, scene = hidden.founded, hidden.scene
-
-
-def stated(scene, monkeypatch):
-    """Enters the signed changes. Inboxes then get the newest ones as ch-1 has judged them."""
-    scene.deliver("ch-1")
-    with scene.custodian("ch-1") as node:
-        newest = {slot: node.changes.newest(topic) for slot, topic in SLOTS.items()}
-        found = {slot: Document.peek(each.content) for slot, each in newest.items() if each}
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: found)
-    return found
+__all__ = ["founded", "scene"]
 
 
 def revoke(scene, monkeypatch, held, answers=(), signers=("olga", "per")):

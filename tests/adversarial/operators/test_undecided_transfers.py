@@ -2,39 +2,18 @@
 
 import asyncio
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cli.operators.transfer import _in_words
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import sign_bulletin
+from tests.support.rights.sessions import client
 from tests.support.scenes import transfers
-from tests.support.scenes.changes import enter, signed_statements
-
-
-def client(committee, names):
-    def reading(question):
-        contents = {name_of(each).digest: each for each in committee.ledger.contents.values()}
-        found = Statements(committee.roster, question, signed_statements(committee, question, names), {})
-        return SimpleNamespace(statements=found, content=lambda stated: contents[stated.digest])
-
-    async def read(topics, changes=(), contents=False):
-        return reading(Question("0" * 32, tuple(sorted(each.tag for each in topics)), tuple(changes)))
-
-    async def about_owner(name):
-        return reading(Question("0" * 32, owner=name))
-
-    changes = SimpleNamespace(read=read, ask=read, about_owner=about_owner)
-    return TransferMethods(
-        SimpleNamespace(changes=lambda _: changes, profile=SimpleNamespace(operator=None, owner=None))
-    )
+from tests.support.scenes.changes import enter
 
 
 @pytest.fixture

@@ -13,16 +13,15 @@ from keyquorum_core.changes.owners import CipherValue
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.operators.test_undecided_transfers import client
-from tests.adversarial.owners import test_transfers
-from tests.adversarial.owners.test_unwanted_transfers import session_of
 from tests.support.ceremonies import refused
 from tests.support.data_sets import make_header
+from tests.support.rights.sessions import client, session_of
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transfers import PERIOD
 
-template, scene = test_transfers.template, test_transfers.scene
+__all__ = ["scene", "template"]
 
 
 def doras(scene, count):

@@ -13,21 +13,13 @@ from keyquorum.admin.operators.revocations import HeldRevocations
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS
-from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import Revocations, check_follows
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import OPERATORS, agree, key_of, stated_by
-from tests.adversarial.operators.test_one_hostile_operator import SAME, next_members, rewrapped
+from tests.support.boards.founded import OPERATORS, agree, founded, key_of, scene, stated_by
+from tests.support.boards.hostile_operator import ALICE, JOB, SAME, next_members, post, rewrapped, two_lists
 from tests.support.ceremonies import refused
 
-founded, scene = hidden.founded, hidden.scene
-ALICE, JOB = "b" * 64, "a" * 26
-
-
-def post(scene, made, *names):
-    scene.board.post(sign_bulletin(made, [key_of(scene, each) for each in names]))
-    return made
+__all__ = ["founded", "scene"]
 
 
 def hide(scene, first):
@@ -57,16 +49,6 @@ def test_admissions_and_plans_copy_no_unseen_list_silently(scene, monkeypatch):
     scene.deliver("ch-1")
     stated_by(scene, monkeypatch)
     assert scene.inbox("olga").sign(bob.digest, bob.words).state == "signed"
-
-
-def two_lists(scene):
-    """An empty list in force, and its unsigned successor that revokes alice."""
-    body, now = {"revoked": [], "lifted": []}, int(time.time())
-    real = next_members(scene, kind="revocations", version=1, replaces="", body=body, issued_at=now)
-    post(scene, real, "olga", "quinn")
-    scene.deliver("ch-1")
-    entry = {"at": now, "reason": "hidden", "subject": ALICE, "target": "owner"}
-    return real, replace(real, version=2, replaces=real.digest, body=body | {"revoked": [entry]})
 
 
 def revoke(scene, monkeypatch, real, at_coordinator):

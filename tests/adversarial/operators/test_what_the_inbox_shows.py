@@ -13,13 +13,11 @@ from keyquorum.admin.inbox import custodians
 from keyquorum_core.joining.documents import MEMBERS, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_runtime.joining.differences import NOT_SHOWABLE, differences, removals
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import key_of, stated_by
-from tests.adversarial.operators.test_one_hostile_operator import next_members
-from tests.adversarial.operators.test_unseen_and_void_documents import post, two_lists
 from tests.support.board import PASSPHRASE
+from tests.support.boards.founded import founded, key_of, scene, stated_by
+from tests.support.boards.hostile_operator import next_members, post, two_lists
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
 
 
 def document(body):

@@ -3,23 +3,13 @@
 import time
 from dataclasses import replace
 
+from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
-from tests.adversarial.coordinator.test_replaced_keys import theft
-from tests.adversarial.operators.test_repeated_revocations import (
-    ALICE,
-    JOB,
-    SAME,
-    founded,
-    hidden,
-    in_use,
-    key_of,
-    post,
-    run,
-    scene,
-    sign_bulletin,
-    stated,
-    two_lists,
-)
+from tests.support.boards import founded as hidden
+from tests.support.boards.founded import founded, key_of, scene
+from tests.support.boards.hostile_operator import ALICE, JOB, SAME, post, stated, two_lists
+from tests.support.boards.replaced_keys import theft
+from tests.support.boards.revocations import in_use, run
 
 __all__ = ["founded", "scene", "theft"]
 BOTH = ("olga", "quinn")

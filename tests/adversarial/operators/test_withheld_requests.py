@@ -17,14 +17,13 @@ from keyquorum_custodian.backup.create import write_backup
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_runtime.joining.memory import JoiningStore
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import OPERATORS, agree, owners_at
-from tests.adversarial.operators.test_new_owners import SAME, held_back, listed
 from tests.support.board import PASSPHRASE, command
+from tests.support.boards.founded import agree, founded, owners_at, scene
+from tests.support.boards.hostile_operator import SAME, held_back, listed, with_words
 from tests.support.scenes import transfers
 from tests.support.scenes.changes import ask, enter
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
 
 
 def hide(scene, folder):
@@ -35,13 +34,6 @@ def hide(scene, folder):
 def held(scene):
     with scene.custodian("ch-1") as node:
         return held_back(node)
-
-
-def with_words(scene, owners, typed=""):
-    (item,) = scene.apply(operators=scene.words(*OPERATORS), **SAME | {"owners": owners})
-    scene.inbox("per").sign(item.digest, typed)
-    scene.enter_signed()
-    return item.digest
 
 
 @pytest.mark.parametrize("lies", [False, True])

@@ -30,7 +30,7 @@ from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
 from keyquorum_core.job.data_notice import REGISTER, recipient_file, slots_file
 from keyquorum_custodian.server.calls.data_notices import DataNoticesService
 from keyquorum_runtime.rpc.claimed import as_claimed
-from tests.adversarial.owners.test_unwanted_transfers import session_of
+from tests.support.rights.sessions import session_of
 from tests.support.samples.data_files import data_key
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.transfers import Scene

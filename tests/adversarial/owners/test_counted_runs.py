@@ -11,13 +11,11 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.leaves.types import Run
-from keyquorum_core.ledger.proofs import reader_of
-from keyquorum_core.ledger.segments import cut_segment
-from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.ledger.reader import Reader
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
 from tests.support.custodian import THREE
 from tests.support.data_sets import Scene
+from tests.support.logs.continuations import continue_with
+from tests.support.rights.counted_runs import enter, run_of, show
 from tests.support.scenes import changes, gate
 
 
@@ -36,28 +34,6 @@ def ask(scene, grant, job=None, *, new_worker=True):
     if new_worker:
         scene.evidence = scene.committee.evidence(RecipientKey.generate(), Identity.generate())
     return scene.request(grant=grant, job=job)
-
-
-def run_of(request):
-    leaf, grant = Leaf.parse(request.leaf), Grant.peek(request.data[0].grant)
-    return Run(grant_id=grant.id, job_id=leaf.job_id, recipient_sha256=leaf.recipient_sha256, time=leaf.time)
-
-
-def show(scene, names=None, cosigners=None, first=0):
-    """Shows the ledger from leaf ``first`` on to these custodians, with the cosignatures of ``cosigners``."""
-    log = scene.committee.ledger
-    for name in names or scene.committee.ids:
-        node = scene.committee.nodes[name]
-        node.witness.update(log.update(node.witness.size))
-        node.witness.update(log.update(node.witness.size, cosigned=log.cosigned(by=cosigners)))
-        segment = cut_segment(first, log._leaves[first:], log.size, reader_of(log._nodes))
-        node.reader.take(segment, segment.verify(node.witness.root))
-
-
-def enter(scene, request, **how):
-    scene.committee.ledger.append(run_of(request).to_bytes())
-    show(scene, **how)
-    return request
 
 
 def reason(node, request):

@@ -11,11 +11,11 @@ import pytest
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.environment import provider
 from keyquorum_gpu_worker.jail.served_sockets import Loopback
-from tests.adversarial.owners.test_job_environment import bench, folder  # noqa: F401
+from tests.support.jobs.bench import bench, folder
 from tests.support.machines.platforms import run_on
 from tests.support.software import wheel, write
 
-# ruff: noqa: F811
+__all__ = ["bench", "folder"]
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
-from keyquorum_custodian.trust.data_notices import dependents
 from tests.support.data_sets import sealing_key_of
+from tests.support.keys.notices import counted
 from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD, Scene
 
@@ -33,10 +33,6 @@ def tell(scene, keys, change, retired=None, file="ab" * 32):
     value = Notice(owner="hospital", identity=(retired or keys).identity.public, notice=said)
     enter(committee, content := value.signed(keys.identity, committee.roster, now))
     return content
-
-
-def counted(scene):
-    return [(each.owner, each.files) for each in dependents(scene.node.keystore, "key-1", 1)]
 
 
 def registers_while_unknown(scene):

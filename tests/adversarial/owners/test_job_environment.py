@@ -8,23 +8,19 @@ import tarfile
 import tempfile
 import threading
 from dataclasses import replace
-from ipaddress import ip_network
 from pathlib import Path
 
 import pytest
 
-from keyquorum.jobs.folders.folder import read_folder
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.environment.egress import Relay
 from keyquorum_gpu_worker.environment.provider import Environment, Provider
-from keyquorum_gpu_worker.jail import namespaces
 from keyquorum_gpu_worker.jail.runner import run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base, remove_tree
+from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user
 from keyquorum_gpu_worker.worker import Worker
-from tests.support.fakes.fake_worker_service import FakeCluster
+from tests.support.jobs.bench import Bench, bench, folder, with_namespaces
 from tests.support.software import (
     digest,
     docker_archive,
@@ -37,46 +33,10 @@ from tests.support.software import (
     write,
 )
 
-with_namespaces = pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")
+__all__ = ["bench", "folder"]
+
 CAT, LN = Path("/bin/cat").read_bytes(), Path("/bin/ln").read_bytes()
 IN_IMAGE = 'image = "image.tar"\nentrypoint = "sh run.sh"\n'
-
-
-class Bench:
-    """A real worker, with the client's real reading of folders, around a ``FakeCluster``."""
-
-    def __init__(self, cluster, root, scratch, **changes):
-        self.cluster, self.scratch = cluster, scratch
-        self.config = replace(load_config(cluster.worker_dir(root, scratch=scratch)), **changes)
-        self.worker = Worker(self.config)
-
-    async def run(self, folder, **options):
-        found, files = read_folder(folder), {}
-        for file in found.files:
-            with file.open() as opened:
-                files[file.name] = opened.read()
-        settings = found.settings
-        entrypoint = settings.entrypoint or ("python", "main.py")
-        job = self.cluster.submit(files, entrypoint, settings.resources, options=replace(settings.options, **options))
-        job.end = await self.worker.one(job.id)
-        return job
-
-
-@pytest.fixture
-async def bench(tmp_path):
-    cluster = FakeCluster()
-    await cluster.start()
-    scratch = Path(tempfile.mkdtemp(dir=choose_base(None)))
-    made = Bench(cluster, tmp_path / "worker", scratch, egress_networks=(ip_network("127.0.0.1/32"),))
-    yield made
-    await made.worker.close()
-    await cluster.stop()
-    remove_tree(scratch)
-
-
-@pytest.fixture
-def folder(tmp_path):
-    return tmp_path / "job"
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """Real custodians count the waiting period of a transfer, and judge its heir, while others try to take the name."""
 
-import copy
 import shutil
 from dataclasses import replace
 
@@ -35,11 +34,12 @@ from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_custodian.trust.roster_files import install, read_next
 from tests.support.ceremonies import refused
 from tests.support.data_sets import SECRET
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes import gate
 from tests.support.scenes.changes import acceptance, ask, enter, owners_change
 from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.slots import logged, slot_request
-from tests.support.scenes.transfers import PERIOD, Scene
+from tests.support.scenes.transfers import PERIOD
 from tests.support.scenes.transitions import (
     asked,
     continue_log,
@@ -50,23 +50,7 @@ from tests.support.scenes.transitions import (
 )
 from tests.support.vendor import MEASUREMENT
 
-
-@pytest.fixture(scope="module")
-def template(tmp_path_factory):
-    made = Scene(tmp_path_factory.mktemp("transfers") / "cluster")
-    made.committee.close()
-    return made
-
-
-@pytest.fixture
-def scene(template, tmp_path):
-    made, clock = copy.copy(template), gate.Clock()
-    made.committee = template.committee.copy(tmp_path / "cluster", clock)
-    made.committee.ledger = template.committee.ledger.fork(template.committee.ledger.size)
-    made.committee.ledger.clock = clock
-    made.restart()
-    yield made
-    made.committee.close()
+__all__ = ["scene", "template"]
 
 
 # -- the waiting period ------------------------------------------------------------------------------------------------

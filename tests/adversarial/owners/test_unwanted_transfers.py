@@ -2,7 +2,6 @@
 
 import asyncio
 from dataclasses import replace
-from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -11,54 +10,13 @@ from keyquorum.cluster.heirs import require_own
 from keyquorum.data.meaning import require_meant
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
-from keyquorum_core.changes.agreement import Confirmation, Outcome
-from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
-from keyquorum_runtime.rpc.claimed import as_claimed
-from tests.support.scenes.changes import ask, enter
+from tests.support.rights.sessions import scene, session_of
 from tests.support.scenes.transfers import Scene
 
-
-@pytest.fixture(scope="module")
-def scene(tmp_path_factory):
-    made = Scene(tmp_path_factory.mktemp("unwanted") / "cluster")
-    made.eve = made.admit("eve")
-    made.transfer(made.eve, made.hospital, name="eve")
-    yield made
-    made.committee.close()
-
-
-def session_of(scene, keys, stored):
-    """The custodians are real, and the coordinator answers each call with the header ``stored``."""
-
-    def content(stated):
-        return {name_of(each).digest: each for each in scene.committee.ledger.contents.values()}[stated.digest]
-
-    async def read(topics, contents=False):
-        return SimpleNamespace(statements=ask(scene.committee, topics), content=content)
-
-    async def asked(topics, changes):
-        return SimpleNamespace(statements=ask(scene.committee, topics, changes))
-
-    async def entered(change, restricts):
-        enter(scene.committee, change)
-        return Confirmation(Outcome.IN_FORCE, {}, applied=True)
-
-    answer = as_claimed(StoredDataSet(header=stored.encoded))
-    connection = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer), changing=asyncio.Lock())
-    return SimpleNamespace(
-        connection=lambda role: connection,
-        profile=SimpleNamespace(
-            roster=scene.committee.roster, principal=lambda role: SimpleNamespace(name=keys.name, actor="")
-        ),
-        clock=scene.committee.clock,
-        unlocked=AsyncMock(return_value=keys),
-        inherited=set(),
-        changes=lambda role: SimpleNamespace(read=read, ask=asked, enter=entered),
-    )
+__all__ = ["scene"]
 
 
 @pytest.mark.parametrize("layout", ["file", "job"])

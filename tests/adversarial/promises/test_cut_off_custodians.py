@@ -1,39 +1,27 @@
 """Promise: outside the gate too, a custodian acts only on a view of the ledger that others have vouched for lately."""
 
-import asyncio
 import secrets
 
 import pytest
 
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.agreement import Statements
-from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.policy.bundle import PolicyBundle
-from keyquorum_custodian.offload import on_the_spot
-from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from tests.adversarial.ledger.test_documents_in_ledger import cluster  # noqa: F401
-from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, committee, epochs, five  # noqa: F401
 from tests.support.ceremonies import Destroy, Make, Rebuild, refused
-from tests.support.policies import ALLOW_ALL
+from tests.support.keys.epochs import DAY, call, cancel, committee, epochs, five, forbid
+from tests.support.logs.documents import cluster
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.changes import enter, show, signed_statements
 from tests.support.scenes.restoring import enrol
-from tests.support.scenes.transitions import enter_offers, knowing_decided, vouch
+from tests.support.scenes.transitions import enter_offers, vouch
 
-# ruff: noqa: F811
-
-
-def call(node, name, request):
-    calls = DataSetCalls()
-    calls._node, calls._work = node, on_the_spot
-    return asyncio.run(getattr(calls, name)(request, None))
+__all__ = ["cluster", "committee", "five"]
 
 
 @pytest.mark.parametrize(("has_read_it", "reason"), [(True, Reason.ROSTER), (False, Reason.LEDGER_UNWITNESSED)])
@@ -89,10 +77,6 @@ def test_a_custodian_names_no_revoked_owner(cluster):
     assert stated() == ""
 
 
-def cancel(committee, ceremony_id):
-    enter(committee, Cancellation(ceremony_id).sign(committee.operator.identity, committee.roster, committee.clock.now))
-
-
 def test_a_custodian_warns_of_an_approved_erasure_until_it_is_cancelled(committee):
     destroy, node = Destroy(committee, "key-1", 1).approve(), committee.nodes["ch-1"]
     committee.clock.now += 7 * DAY
@@ -106,16 +90,6 @@ def test_a_cancelled_repair_gets_no_seeds(five):
     repair = Rebuild(five, "key-1", 1, "no-1")
     cancel(five, repair.id)
     assert "cancelled" in refused(Reason.STATE, repair.propose_one, "ch-1").message
-
-
-def forbid(committee, action, shown):
-    """The custodians in ``shown`` decide a policy under which ch-1 refuses this action."""
-    text = f'{ALLOW_ALL}@id("hold") forbid (principal, action == Action::"{action}", resource);'
-    body, now = PolicyBundle.make("custodian", ("ch-1",), {"a.cedar": text}).body(), committee.clock.now
-    change = Bulletin("demo", "policy", 2, now, now + 9 * DAY, body, cluster_id=committee.roster.cluster_id)
-    committee.ledger.enter(policy := sign_bulletin(change, [committee.operator.identity]))
-    vouch(committee, shown)
-    assert knowing_decided(committee, policy) == set(shown)
 
 
 @pytest.mark.parametrize("consents", ["before the policy", "when cut off for days"])

@@ -12,11 +12,11 @@ from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import changes_pb2, custodian_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, five  # noqa: F401
 from tests.support.ceremonies import Make
+from tests.support.keys.epochs import DAY, five
 from tests.support.scenes.changes import enter
 
-# ruff: noqa: F811
+__all__ = ["five"]
 
 
 def stated(committee, names, liars=()):

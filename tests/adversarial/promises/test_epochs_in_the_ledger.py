@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import hashlib
-import os
 from contextlib import nullcontext
 from unittest.mock import Mock
 
@@ -12,85 +10,41 @@ import pytest
 
 from keyquorum.cluster.changes import Reading
 from keyquorum.data import notices
-from keyquorum.data.key_requests import make_request
-from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate, commitment
-from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
-from keyquorum_core.ceremony.rebuild import GIFT_TYPE, REBUILD_REQUEST_TYPE, RebuildRequest, seal_gift
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
 from keyquorum_core.changes.epochs import epoch_topic
-from keyquorum_core.changes.owners import DataSetValue, Notice
+from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.delegate import Delegate
-from keyquorum_core.crypto.signing import Identity, merge, peek_payload, sign, sign_many
+from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
 from keyquorum_core.legacy.signed_notices import sign_notice
-from keyquorum_core.release.key_request import SignedRequest, sign_key_request
-from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.keys.sealing_keys import end_date
-from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.support.ceremonies import Destroy, Make, Rebuild, certificate_of, derived, refused
+from tests.support.ceremonies import Destroy, Make, Rebuild, derived, refused
 from tests.support.custodian import new_roster
+from tests.support.keys.epochs import (
+    DAY,
+    ROTATED,
+    by_policy,
+    cancellation,
+    committee,
+    due,
+    epochs,
+    five,
+    invented,
+    is_valid,
+    key_request,
+    notice,
+    plant,
+)
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import next_roster
 
-DAY = 86400
-ROTATED = [(1, "retired"), (2, "active")]
-
-
-def upgraded(folder, size=3):
-    """Epoch 1 of ``key-1`` is older than the ledger's say."""
-    with open_committee(folder, size) as (committee, _):
-        committee.first = committee.roster
-        let_ledger_decide(committee)
-        yield committee
-
-
-@pytest.fixture
-def committee(tmp_path):
-    yield from upgraded(tmp_path)
-
-
-@pytest.fixture
-def five(tmp_path):
-    yield from upgraded(tmp_path, 5)
-
-
-def epochs(committee, name="ch-1"):
-    return [(row.epoch, row.state) for row in committee.nodes[name].keystore.epochs("key-1")]
-
-
-def is_valid(committee, content):
-    (found,) = {node.changes.index_of(name_of(content).digest) is not None for node in committee.nodes.values()}
-    return found
-
-
-def key_request(committee, epoch, *, new_data):
-    """Ask ch-1 for a data key."""
-    owner, now = committee.owner, int(committee.clock())
-    about = {"purpose": "data", "name": "files", "classification": "internal", "export_control": ""}
-    request = make_request(owner, owner.recipient, key_id="key-1", epoch=epoch, now=now, new_data=new_data, **about)
-    binding, recipient = (
-        SignedRequest(request, request.payload()).binding(),
-        hashlib.sha256(request.owner_hpke).hexdigest(),
-    )
-    leaf = Leaf(
-        job_id=binding.job_id,
-        manifest_sha256=binding.subject.hex(),
-        recipient_sha256=recipient,
-        evidence_sha256=Leaf.NO_EVIDENCE,
-        key_id="key-1",
-        epoch=epoch,
-        time=now,
-        recipient="owner",
-    )
-    logged = committee.logged(ReleaseRequest(sign_key_request(request, owner.identity), b"", leaf.to_bytes()))
-    return committee.nodes["ch-1"].gate.release(logged)
+__all__ = ["committee", "due", "five"]
 
 
 # -- rotations ---------------------------------------------------------------------------------------------------------
@@ -179,37 +133,6 @@ def test_a_certificate_that_was_kept_back_until_the_next_roster_is_void(committe
 # -- invented epochs ---------------------------------------------------------------------------------------------------
 
 
-def two_liars(committee):
-    return {name: committee.nodes[name].keystore.identity() for name in ("is-1", "no-1")}
-
-
-def invented(committee, roster, epoch, liars=None):
-    """A certificate by the liars alone, and its seeds."""
-    liars = liars or two_liars(committee)
-    absent = tuple(name for name in committee.ids if name not in liars)
-    before = certificate_of(committee, "key-1", 1)[1].digest
-    plan = committee.plan("key-1", epoch, kind=Kind.ROTATE, certificate=before, roster_digest=roster.digest)
-    plan = dataclasses.replace(plan, policy=dataclasses.replace(plan.policy, absent_at_most=len(absent)))
-    seeds = {index: os.urandom(32) for index in range(plan.quorum.seed_count)}
-    found = EpochCertificate(plan, tuple(commitment(plan.ceremony_id, *each) for each in seeds.items()), absent)
-    return found, sign_many(list(liars.values()), CERTIFICATE_TYPE, found.to_payload()), seeds
-
-
-def plant(committee, found, envelope, seeds, liars=None):
-    """Offer ch-1 the epoch by a repair that no operator ordered."""
-    members = {"kind": Kind.REPAIR, "ordered_by": OrderedBy.POLICY, "certificate": found.digest, "target": "ch-1"}
-    repair = committee.plan("key-1", found.plan.epoch, **members, quorum=found.plan.quorum, policy=found.plan.policy)
-    ceremonies = committee.nodes["ch-1"].ceremonies
-    request = ceremonies.propose(unsigned_plan(repair), envelope).statement
-    key = RebuildRequest.parse(peek_payload(request, REBUILD_REQUEST_TYPE, "request")).hpke
-    gifts = []
-    for name, identity in (liars or two_liars(committee)).items():
-        gift, sealed = seal_gift(repair, name, seeds, key)
-        signed = sign(identity, GIFT_TYPE, gift.to_payload())
-        gifts.append((signed, SealedPart(name, "ch-1", sealed)))
-    ceremonies.restore(repair.ceremony_id, envelope, gifts)
-
-
 @pytest.mark.parametrize("ledger_decides", [True, False])
 def test_a_quorum_of_an_earlier_roster_cannot_plant_an_epoch(tmp_path, ledger_decides):
     """The rule has become "3 of 3", so is-1 and no-1 are no quorum any more."""
@@ -255,26 +178,6 @@ def test_an_epoch_that_the_ledger_lacks_is_not_repaired(committee, roster):
 
 
 # -- notices and erasures ----------------------------------------------------------------------------------------------
-
-
-def notice(committee, change=REGISTER, signer=None, epoch=1):
-    signer, now = signer or committee.owner.identity, int(committee.clock())
-    committee.clock.now += 1
-    files, until = ((), now + DAY) if change == POSTPONE else (("ab" * 32,), 0)
-    said = DataNotice("demo", "key-1", epoch, "alice", now * 1000, change, files, until)
-    return owners_change(committee, signer, Notice(owner="alice", identity=signer.public, notice=said), replaces="")
-
-
-@pytest.fixture
-def due(committee):
-    """Epoch 1 has been retired for longer than its policy keeps it."""
-    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
-    committee.clock.now += 31 * DAY
-    return committee
-
-
-def by_policy(committee):
-    return Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY)
 
 
 @pytest.mark.parametrize("change", [REGISTER, POSTPONE])
@@ -363,11 +266,6 @@ def enter_backdated(committee, content, days):
     committee.clock.now += days * DAY
     committee.ledger.enter(content, at=today)
     show(committee)
-
-
-def cancellation(committee, ceremony_id, signer=None, **how):
-    signer = signer or committee.operator.identity
-    return Cancellation(ceremony_id, **how).sign(signer, committee.roster, int(committee.clock()))
 
 
 def test_an_operators_cancellation_makes_a_backdated_erasure_void(committee):

@@ -8,27 +8,21 @@ import dataclasses
 import io
 import os
 import re
-import shutil
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
-from rich.console import Console
 from sqlalchemy import delete, func, select
 
-import keyquorum.aio
-from keyquorum.admin.inbox.completion import Completion
 from keyquorum.admin.operators.ceremonies import Ceremonies
 from keyquorum.cli import run
-from keyquorum.cli.ui.cluster import view
 from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.keys import fetch_epochs, record
+from keyquorum.cluster.keys import record
 from keyquorum.cluster.profile import load_profile
 from keyquorum.console.views import Views
 from keyquorum.data.key_requests import derive
 from keyquorum.jobs.packed.committee import fetch_committee, open_committee
 from keyquorum_coordinator.api.messages import ceremony_event
 from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
-from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from keyquorum_coordinator.storage.database import KeyRow
@@ -52,92 +46,21 @@ from keyquorum_protos.v1.coordinator_pb2 import Key
 from keyquorum_protos.v1.ledger_copies_pb2 import SignedStatement
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.client_world import job_folder
-from tests.support.custodian import PASSPHRASE, build_committee, new_roster
-from tests.support.scenes.ceremony_scene import open_scene, refusal
-from tests.support.scenes.coordinator import Running, write_roster
+from tests.support.keys.live_cluster import (
+    ABOUT,
+    awaited_keys,
+    call_newest,
+    connect,
+    fails,
+    hide_epoch,
+    next_roster,
+    older,
+    printed,
+    scene,
+)
+from tests.support.scenes.ceremony_scene import refusal
 
-ABOUT = {"classification": "internal"}
-
-
-async def next_roster(scene, **changes):
-    """Restart all nodes with the next roster."""
-    committee, config = scene.committee, scene.running.config
-    (committee.folder / "rosters").mkdir(exist_ok=True)
-    shutil.copy(committee.folder / "roster.json", committee.folder / "rosters" / f"{committee.roster.version}.json")
-    await scene.stop()
-    new_roster(committee, **changes)
-    write_roster(config, committee.roster, committee.operator.identity)
-    for name in committee.ids:
-        await scene.up(name)
-    scene.running = await Running.again(config, committee)
-    scene.operator = scene.running.caller("operator", "olga")
-    await scene.running.server.changes.enter(config.path(config.roster).read_bytes())
-    await scene.running.server.changes.take_offers(decide=True)
-
-
-def connect(scene):
-    """A new client for the owner alice and the operator olga."""
-    committee, config = scene.committee, scene.running.config
-    text = (
-        f'cluster = "demo"\ncoordinator = "{config.listen}"\ncoordinator_name = "main"\nroster = "roster.json"\n'
-        f'roster_sha256 = "{committee.roster.digest}"\noperators = "operators.json"\nstate_dir = "state"\n'
-    )
-    for role, name in (("owner", "alice"), ("operator", "olga")):
-        scene.running.caller(role, name)
-        tls = config.directory / "callers" / role / name
-        text += f'[{role}]\nname = "{name}"\nkey = "{name}.key.json"\n'
-        text += f'tls_certificate = "{tls}-cert.pem"\ntls_key = "{tls}-key.pem"\n'
-    (committee.folder / "profile.toml").write_text(text)
-    # With a shared file, an open client would get each roster from there, and not from the custodians.
-    (own := committee.folder / f"profile-{committee.roster.version}.toml").write_text(text)
-    return keyquorum.aio.connect(own, passphrase=PASSPHRASE)
-
-
-@pytest.fixture
-async def older(tmp_path, monkeypatch):
-    """A cluster with ``key-1``, whose roster names no oldest release. Nothing is repaired or erased by itself."""
-
-    async def never(self):
-        pass
-
-    monkeypatch.setattr(Tending, "forever", never)
-    monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", ())
-    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
-    async with open_scene(build_committee(tmp_path / "custodians"), tmp_path / "coordinator") as scene:
-        await scene.generate()
-        async with connect(scene) as client:  # an upgrade keeps only the policies that nodes have used
-            (await client.data_key("key-1", **ABOUT)).close()
-        yield scene
-
-
-@pytest.fixture
-async def scene(older):
-    await next_roster(older, oldest_release=RELEASE)
-    return older
-
-
-async def fails(reason, call):
-    with pytest.raises(KeyquorumError) as caught:
-        await call
-    assert caught.value.reason is reason, caught.value
-    return caught.value
-
-
-def call_newest(scene, monkeypatch, epoch):
-    """The coordinator says that ``epoch`` is the newest one, and active."""
-    ceremonies = scene.running.server.ceremonies
-    honest = ceremonies.key
-
-    async def key(key_id, number=0):
-        return dataclasses.replace(await honest(key_id, number or epoch), state="active", retired_at=0)
-
-    monkeypatch.setattr(ceremonies, "key", key)
-
-
-def printed(status):
-    console = Console(width=200, file=io.StringIO())
-    console.print(view(status))
-    return console.file.getvalue()
+__all__ = ["older", "scene"]
 
 
 async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(scene, monkeypatch, tmp_path):
@@ -601,26 +524,6 @@ async def test_a_profile_that_advances_verifies_certificates_again(scene):
     profile.advance([sign_roster(later, [committee.operator.identity])])
     with pytest.raises(KeyquorumError, match="sign"):
         record(message, profile)
-
-
-def hide_epoch(monkeypatch, epoch):
-    honest = fetch_epochs
-
-    async def shorter(*arguments):
-        return tuple(each for each in await honest(*arguments) if each.epoch != epoch)
-
-    monkeypatch.setattr("keyquorum.cluster.keys.fetch_epochs", shorter)
-
-
-async def awaited_keys(scene, status):
-    """What ``cluster apply --wait`` awaits after this status."""
-    roster, inbox = scene.committee.roster, Mock(profile=scene.committee.folder / "profile.toml")
-    inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
-    inbox.view().register.history.return_value = [
-        Mock(digest=key.record.roster_digest, custodians=roster.custodians) for key in status.keys if key.record
-    ] + [roster]
-    with patch("keyquorum.admin.inbox.completion.status_now", AsyncMock(return_value=status)):
-        return await asyncio.to_thread(Completion(inbox, []).keys)
 
 
 async def test_keys_are_not_called_ready_because_the_coordinator_hides_them(scene):

@@ -3,73 +3,32 @@
 from __future__ import annotations
 
 import dataclasses
-import hashlib
-import os
-import time
 from types import SimpleNamespace
 
 import pytest
 
-from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.changes.statement import Question
-from keyquorum_core.crypto.hpke import RecipientKey, seal
-from keyquorum_core.crypto.signing import Identity, sign_many
-from keyquorum_core.datasets.header import Description, make_header
-from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
-from keyquorum_core.datasets.sealing_key import SealingKey
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job import manifest
-from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.service import Service, revocation_id
+from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
-from keyquorum_core.release.protocol import Leaf, LeaseTerms, encode_share, share_info, sign_answer
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.epochs import _is_real, confirm, rules_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateRequest
-from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
-from keyquorum_protos.v1.sealing_pb2 import GetJobDataResponse
-from keyquorum_protos.v1.services_pb2 import FetchServiceResponse
 from keyquorum_runtime.rpc.changes import question_message
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster, older
-from tests.support.fake_coordinator import share
-from tests.support.fakes.fake_worker_service import FakeCluster
-from tests.support.ledger import MemoryLog
+from tests.support.keys.invented_epochs import EarlierQuorum, WorkerLink, agents_config, invent
+from tests.support.keys.live_cluster import connect, fails, next_roster, older
 from tests.support.scenes.changes import owners_change
-from tests.support.vendor import MEASUREMENT
 
 __all__ = ["older"]
-
-
-def invent(committee, key_id, epoch):
-    """is-1 and no-1 certify an epoch with a lease of a week, under the committee's roster."""
-    policy = KeyPolicy(absent_at_most=1, lease_seconds=604800)
-    plan = committee.plan(key_id, epoch, kind=Kind.ROTATE, certificate="0" * 64, policy=policy)
-    made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(committee.quorum.seed_count)), ("ch-1",))
-    liars = [committee.nodes[name].keystore.identity() for name in made.signers]
-    return sign_many(liars, CERTIFICATE_TYPE, made.to_payload())
-
-
-class WorkerLink:
-    """A worker's connection that counts its calls."""
-
-    def __init__(self, scene):
-        self.changes = ChangesStub(scene.running.caller("worker", "gpu-1").channel)
-        self.confirmed, self.calls = Cache(8), 0
-
-    async def unary(self, method, request):
-        self.calls += 1
-        return await method(request)
 
 
 async def test_an_earlier_quorum_cannot_choose_the_rule_or_the_lease(older, monkeypatch):
@@ -144,81 +103,6 @@ def test_a_liar_and_a_new_custodian_confirm_no_epoch_from_before_the_upgrade(sai
     texts = {"same": epoch.held, "none": "", "other": "1/" + "b" * 64}
     stated = {name: SimpleNamespace(decided=(), keys={epoch.name: texts[each]}) for name, each in said.items()}
     assert _is_real(epoch, then, SimpleNamespace(under_any_roster=stated), present, may_be_older=True) is real
-
-
-class EarlierQuorum:
-    """The agent's calls for a service. The coordinator answers them with two custodians, which check nothing."""
-
-    LIARS = ("is-1", "no-1")
-
-    def __init__(self, committee, certificate, earlier, signer):
-        self.committee, self.plan = committee, peek_certificate(certificate).plan
-        keys = {index: RecipientKey.generate() for index in range(self.plan.quorum.seed_count)}
-        to = SealingKey("key-1", self.plan.epoch, 0, (), True, earlier, [each.public for each in keys.values()], b"")
-        self.root = os.urandom(32)
-        about = Description("demo", "alice", signer.public, "service", "internal", layout="job")
-        header = make_header(about, self.root, to, signer)
-        self.parts, self.inputs = header.open_parts(keys), inputs_digest([DataInput(header.encoded)])
-        service = Service(name="model", machines=({"sev-snp.measurement": MEASUREMENT.hex()},), listed=True)
-        options = JobOptions(service=service, egress=("*",), sealed_key=header.encoded)
-        self.manifest = committee.manifest(options=options, owner_identity=signer.public, epoch=self.plan.epoch)
-        self.subject = manifest.subject(manifest.payload(self.manifest))
-        rosters = [sign_roster(earlier, [committee.operator.identity])]
-        self.job = pb.Job(
-            manifest=manifest.sign_manifest(self.manifest, signer), certificate=certificate, rosters=rosters
-        )
-
-    async def Fetch(self, request, timeout):
-        return FetchServiceResponse(job=self.job)
-
-    async def GetData(self, request, timeout):
-        return GetJobDataResponse()
-
-    async def Leave(self, request, timeout):
-        pass
-
-    Release = None
-
-    async def stream(self, method, request, timeout):
-        evidence = request.release.evidence
-        recipient = EvidenceDocument.parse(evidence).hpke_key
-        leaf = Leaf(
-            job_id=request.release.job_id,
-            manifest_sha256=self.subject.hex(),
-            recipient_sha256=hashlib.sha256(recipient).hexdigest(),
-            evidence_sha256=hashlib.sha256(evidence).hexdigest(),
-            key_id="key-1",
-            epoch=self.plan.epoch,
-            time=int(time.time()),
-            recipient="worker",
-            development=True,
-        )
-        yield pb.AnswerEvent(
-            leaf=leaf.to_bytes(), leaf_proof=MemoryLog(self.committee.log, time.time).shown(leaf.to_bytes())
-        )
-        terms = LeaseTerms(self.plan.policy.lease_seconds, self.plan.policy.reattest_seconds)
-        for name in self.LIARS:
-            window, indices = self.committee.nodes[name].windows.current(), self.plan.quorum.indices_of(name)
-            plain = encode_share(dict.fromkeys(indices, bytes(32)), terms)
-            plain += encode_parts(self.inputs, [{index: self.parts[index] for index in indices}])
-            sealed = seal(recipient, plain, share_info(leaf.hash(), name, recipient))
-            answer = sign_answer(
-                window.answer_key, self.subject, leaf.hash(), name, "key-1", leaf.epoch, window.number, sealed
-            )
-            yield share(answer, window.statement)
-
-
-def agents_config(scene, folder):
-    config, pattern = scene.running.config, FakeCluster().worker_dir(folder)
-    scene.running.caller("worker", "gpu-1")
-    return dataclasses.replace(
-        load_config(pattern),
-        coordinator=config.listen,
-        roster=scene.committee.folder / "roster.json",
-        operators=scene.committee.folder / "operators.json",
-        tls_certificate=config.directory / "callers/worker/gpu-1-cert.pem",
-        tls_key=config.directory / "callers/worker/gpu-1-key.pem",
-    )
 
 
 @pytest.mark.parametrize("case", ["a stranger's", "ended by its id", "revoked by its name"])

@@ -15,9 +15,9 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
-from tests.adversarial.promises.test_retired_epochs import Job, pass_time, served
 from tests.support import ceremonies
 from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.keys.retired_epochs import Job, pass_time, served
 from tests.support.scenes import transitions
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee

@@ -10,73 +10,21 @@ import dataclasses
 
 import pytest
 
-from keyquorum_coordinator.jobs.stored.leaves import submission_leaf
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job import manifest as manifests
+from keyquorum_core.errors import Reason
 from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, START_GRACE, FirstLeaf
 from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.keys.retired_epochs import DAY, Job, pass_time, served, stop
 from tests.support.scenes.promises import open_committee
-
-DAY = 86400
 
 
 @pytest.fixture(params=[3, 5])
 def committee(request, tmp_path):
     with open_committee(tmp_path, request.param, KeyPolicy(retain_seconds=5 * DAY)) as (opened, _):
         yield opened
-
-
-class Job:
-    """A job whose ``job.submitted`` leaf is in the ledger, with the time ``written`` in it."""
-
-    def __init__(self, committee, *, written=0, **changes):
-        now = int(committee.clock())
-        manifest = committee.manifest(**{"not_after": now + 29 * DAY, **changes})
-        self.committee = committee
-        self.envelope = manifests.sign_manifest(manifest, committee.owner.identity)
-        self.leaf = submission_leaf(manifest, manifests.payload(manifest), written or now).to_bytes()
-        self.index = committee.ledger.append(self.leaf).index
-
-    def request(self, worker=None):
-        """A release to the owner or to a worker, with the job's first leaf as the coordinator shows it."""
-        committee = self.committee
-        if worker is None:
-            request = committee.owner_request(self.envelope)
-        else:
-            request = committee.worker_request(committee.evidence(*worker), self.envelope, worker[1])
-        return dataclasses.replace(request, first=FirstLeaf(self.leaf, committee.ledger.inclusion(self.index)))
-
-
-def pass_time(committee, seconds):
-    """Advance the clock by ``seconds``, and then by one more second.
-
-    After each step, the open custodians learn that a quorum cosigned the ledger.
-    """
-    for step in (seconds, 1):
-        committee.clock.now += step
-        committee.ledger.append(b"another leaf")
-        committee.ledger.bring(*(node.witness for node in committee.nodes.values()))
-
-
-def stop(committee, *names):
-    for name in names:
-        committee.nodes.pop(name).close()
-
-
-def served(committee, request):
-    """The custodians that answer; the others refuse because of the epoch's state."""
-    refusals = {}
-    for name, node in committee.nodes.items():
-        try:
-            node.gate.release(request)
-        except KeyquorumError as error:
-            refusals[name] = error
-    assert {(each.reason, each.details["check"]) for each in refusals.values()} <= {(Reason.KEY_STATE, "start")}
-    return committee.nodes.keys() - refusals.keys()
 
 
 def test_a_job_that_began_between_the_order_and_the_rotation_keeps_its_key(committee):

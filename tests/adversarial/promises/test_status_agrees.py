@@ -26,21 +26,17 @@ from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_runtime.outlook.prospects import Outlook, Verdict
 from keyquorum_runtime.outlook.subjects import split_handles
 from tests.support.fakes.fake_issuer import Issuer
-from tests.support.scenes.outlook import CLASSIFICATIONS, DAY, KEY, World
+from tests.support.keys.status import world
+from tests.support.scenes.outlook import CLASSIFICATIONS, DAY, KEY
 from tests.support.scenes.releases_made import release_count
 from tests.support.vendor import MEASUREMENT, development_chip, inventory_json, reference_json
+
+__all__ = ["world"]
 
 SEEDS = range(40 if os.environ.get("KEYQUORUM_SOAK") else 2)
 VECTORS = json.loads((Path(__file__).parents[3] / "docs/spec/vectors/outlook.json").read_text())["vectors"]
 CHIP = HardwareId("sev-snp", development_chip().chip_id.hex())
 FORBID = '@id("own") forbid (principal{}, action == Action::"release", resource) when {{ {} }};'
-
-
-@pytest.fixture
-def world(tmp_path):
-    made = World(tmp_path)
-    yield made
-    made.close()
 
 
 def reference(**image):

@@ -13,11 +13,11 @@ from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.cli import operators
 from keyquorum_runtime.system import process
-from tests.adversarial.ledger.test_continuations import last, revoke
-from tests.adversarial.ledger.test_documents_in_ledger import cluster  # noqa: F401
-from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, committee, five  # noqa: F401
 from tests.support.ceremonies import Rebuild, refused
 from tests.support.custodian import PASSPHRASE, save_keys
+from tests.support.keys.epochs import DAY, committee, five
+from tests.support.logs.continuations import last, revoke
+from tests.support.logs.documents import cluster
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes import lost_operators, restoring
 from tests.support.scenes.transitions import (
@@ -33,7 +33,7 @@ from tests.support.scenes.transitions import (
     withhold_decisions,
 )
 
-# ruff: noqa: F811
+__all__ = ["cluster", "committee", "five"]
 
 
 @pytest.mark.parametrize("decided_at", ["all", "only the one that is left out"])

@@ -9,8 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.jobs.outcomes.verify import _check_ranks
-from keyquorum_core.crypto.hpke import RecipientKey, seal
-from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, DerivedKey, encode_contributions
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
@@ -30,9 +29,9 @@ from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.release.protocol import Leaf, encode_share, open_share, share_info, sign_answer
 from tests.support.data_sets import Scene
+from tests.support.jobs.meeting import SIGNER, listed, machines
 
 VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
-SIGNER = Identity.generate()
 
 
 @pytest.fixture(scope="module")
@@ -40,14 +39,6 @@ def scene(tmp_path_factory):
     made = Scene(tmp_path_factory.mktemp("ranks"))
     yield made
     made.committee.close()
-
-
-def machines(count=2):
-    return [RecipientKey.generate() for _ in range(count)]
-
-
-def listed(keys):
-    return tuple(hashlib.sha256(each.public).hexdigest() for each in keys)
 
 
 def request_of(scene, job, worker, keys, grant=None):

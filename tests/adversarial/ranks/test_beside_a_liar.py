@@ -1,7 +1,5 @@
 """Jobs on two machines while a custodian lies or the cluster changes."""
 
-# ruff: noqa: F811
-
 import os
 import shutil
 import sys
@@ -12,11 +10,13 @@ from keyquorum.cli import run
 from keyquorum.jobs.outcomes.logs import NEXT_ATTEMPT
 from keyquorum_local.cluster import Cluster
 from tests.adversarial.ranks import faults as parts
-from tests.e2e.conftest import job  # noqa: F401
-from tests.e2e.jobs.test_ranks import KEY, client, command, lines, second, submit  # noqa: F401
+from tests.e2e.conftest import job
 from tests.support import forked
 from tests.support.cluster import Running, lay_out
 from tests.support.custodian import THREE
+from tests.support.jobs.ranks import KEY, client, command, lines, second, submit
+
+__all__ = ["client", "job", "second"]
 
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes: make soak")
 TALK = "(OUT / 'other').write_text(exchange(str(RANK)))"

@@ -13,9 +13,9 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.interim import seal_piece
 from keyquorum_core.job.ranks import Card
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.integration.coordinator.test_coordinator_revocations import accept, entry, signed
-from tests.integration.coordinator.test_gathering import ask, proceeds, ready
 from tests.support.fakes.fake_ceremonies import start_committee
+from tests.support.jobs.releases import ask, proceeds, ready
+from tests.support.jobs.revocations import accept, entry, signed
 from tests.support.scenes.coordinator import Owner, Running, Worker, refusal
 
 

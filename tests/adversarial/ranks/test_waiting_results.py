@@ -14,7 +14,7 @@ from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import QuorumLease
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import as_claimed
-from tests.adversarial.ranks import test_meeting as meetings
+from tests.support.jobs import meeting as meetings
 
 
 class Network(meetings.Network):

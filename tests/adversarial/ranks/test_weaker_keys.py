@@ -13,10 +13,10 @@ from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.release.protocol import Leaf, encode_share, open_share, share_info, sign_answer
 from keyquorum_custodian.keys.from_token import contributions
-from tests.adversarial.ranks import test_meeting as meetings
-from tests.adversarial.ranks.test_attempt_keys import SIGNER, listed, machines
 from tests.support.ceremonies import Make
 from tests.support.data_sets import FIVE, SECRET, Scene, sealing_key_of
+from tests.support.jobs import meeting as meetings
+from tests.support.jobs.meeting import SIGNER, listed, machines
 from tests.support.scenes import gate
 
 

@@ -13,22 +13,21 @@ from keyquorum_core.changes.owners import ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_custodian.ledger.witness import CosignedNote
-from keyquorum_custodian.trust.review import DocumentReview
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
-from tests.adversarial.custodians.test_slots import oldest
-from tests.adversarial.ledger.test_continuations import GRANT, last, withdrawal
-from tests.adversarial.ledger.test_documents_in_ledger import Cluster, cluster
-from tests.adversarial.ledger.test_roster_decisions import withhold
-from tests.adversarial.owners.test_delegates import own
 from tests.support.ceremonies import Make
 from tests.support.custodian import build_committee, new_roster
+from tests.support.jobs.releases import oldest
 from tests.support.ledger import MemoryLog
+from tests.support.logs.continuations import GRANT, last, withdrawal
+from tests.support.logs.documents import cluster
+from tests.support.logs.releases import lines, made, outcome, release, request_in, revocation, with_witness
+from tests.support.logs.revocations import Coordinator
+from tests.support.logs.roster_decisions import withhold
+from tests.support.rights.teams import own
 from tests.support.scenes import gate, restoring, slots
-from tests.support.scenes.changes import ask, enter, let_ledger_decide
+from tests.support.scenes.changes import ask, enter
 from tests.support.scenes.transitions import (
     DAY,
     FIVE,
@@ -44,47 +43,6 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["cluster", "own"]
-
-
-def made(tmp_path, *how):
-    c = build_committee(tmp_path, *how, clock=gate.Clock())
-    c.open_all()
-    c.generate()
-    let_ledger_decide(c)
-    for node in c.nodes.values():
-        DocumentReview(node.config).choose("automatic")
-    return c
-
-
-def revocation(c):
-    now, body = int(c.clock()), Cluster.body_revoking(c.owner.identity.public.fingerprint)
-    change = Bulletin("demo", "revocations", 1, now, now + 90 * DAY, body, cluster_id=c.roster.cluster_id)
-    return sign_bulletin(change, [c.operator.identity])
-
-
-def outcome(c, change, names=None):
-    digest = name_of(change).digest
-    return ask(c, (), [digest], names).confirmation(digest, restricts=True)
-
-
-def request_in(c, log):
-    envelope = gate.signed(c)
-    request = gate.ReleaseRequest(envelope, b"", c.leaf(envelope, b"").to_bytes())
-    return replace(request, inclusion=log.append(request.leaf))
-
-
-def lines(c, name, log):
-    witness = c.nodes[name].witness
-    return witness.serve(log.update(witness.size), cosign=True)
-
-
-def release(c, name, request, log, cosigned):
-    node = c.nodes[name]
-    try:
-        assert node.gate.release(replace(request, update=log.update(node.witness.size, cosigned=cosigned))).sealed
-    except KeyquorumError as error:
-        return error.reason
-    return "released"
 
 
 @pytest.mark.parametrize("five", [False, True])
@@ -278,13 +236,6 @@ def test_a_kept_removal_at_the_first_request(own):
     own.node = c.nodes["ch-1"]
     approve(own.node, "continuation")
     own.refuses(own.asks(own.alice), "DELEGATION", "delegate")
-
-
-def with_witness(tmp_path):
-    c = made(tmp_path)
-    next_roster(c, witnesses=(add_witness(c),))
-    vouch(c, keys=["w1"])
-    return c
 
 
 @pytest.mark.parametrize("restart", [False, True])

@@ -16,22 +16,10 @@ from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_coordinator.data import catalogue
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
-from tests.adversarial.promises.test_keys_as_stated import fails
-from tests.adversarial.reports.test_false_stored_headers import (
-    bobs_profile,
-    connect,
-    kept,
-    member,
-    older,
-    on_wire,
-    owners,
-    push,
-    scene,
-    show,
-    warnings,
-    with_bob,
-)
-from tests.adversarial.reports.test_forged_by_former_members import everywhere
+from tests.support.keys.earlier_quorums import bobs_profile, kept, member, on_wire, push, show, warnings, with_bob
+from tests.support.keys.former_members import everywhere
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.rights.services import owners
 
 __all__ = ["older", "owners", "scene", "with_bob"]
 AS_ALICE = 'acts_for = "alice"\n'

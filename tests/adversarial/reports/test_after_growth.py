@@ -3,7 +3,6 @@
 import asyncio
 import io
 import json
-import os
 import time
 from base64 import b64encode
 from dataclasses import replace
@@ -12,60 +11,34 @@ from unittest.mock import Mock
 import pytest
 
 from keyquorum.cli.owners.seal import offline
-from keyquorum.cluster.connection import Connection
 from keyquorum.prepare import api as prepare
-from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
-from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import Statement
-from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_protos.v1 import changes_pb2, outlook_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
-from tests.adversarial.reports.test_earlier_quorums import (
+from tests.support.custodian import PASSPHRASE
+from tests.support.keys.earlier_quorums import (
     LIARS,
     approved,
     forge,
     give_policy,
     grow,
+    identity,
+    invent,
+    on_wire,
     push,
     resign,
     stub,
     zeros,
 )
-from tests.adversarial.reports.test_false_sealing_keys import scene as five
-from tests.adversarial.reports.test_false_sealing_keys import two_lie
-from tests.support.custodian import PASSPHRASE
+from tests.support.keys.false_sealing_keys import scene as five
+from tests.support.keys.false_sealing_keys import two_lie
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
 
 __all__ = ["five", "older", "scene"]
-
-
-def on_wire(patch, edit):
-    """The coordinator edits its answers."""
-    honest = Connection.unary
-
-    async def unary(self, method, request, **options):
-        answer = await honest(self, method, request, **options)
-        edit(request, answer)
-        return answer
-
-    patch.setattr(Connection, "unary", unary)
-
-
-def identity(scene, name):
-    return scene.committee.nodes[name].keystore.identity()
-
-
-def invent(scene, epoch, **policy):
-    """A certificate under the roster "2 of 3". It needs only the liars' keys, so they can sign it at any time."""
-    c = scene.committee
-    plan = c.plan("key-1", epoch, kind=Kind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1, **policy))
-    made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(c.quorum.seed_count)), ("ch-1",))
-    return made.digest, sign_many([identity(scene, x) for x in LIARS], CERTIFICATE_TYPE, made.to_payload())
 
 
 async def grow_only(scene):

@@ -12,18 +12,10 @@ from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CosignedNote
-from tests.adversarial.ledger.test_continuations import last, withdrawal
-from tests.adversarial.reports.test_across_continuations import (
-    lines,
-    made,
-    outcome,
-    release,
-    request_in,
-    revocation,
-    with_witness,
-)
 from tests.support.ceremonies import Destroy
 from tests.support.custodian import build_committee
+from tests.support.logs.continuations import last, withdrawal
+from tests.support.logs.releases import lines, made, outcome, release, request_in, revocation, with_witness
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import gate
 from tests.support.scenes.transitions import DAY, FIVE, add_witness, continue_log, next_roster, serving, vouch

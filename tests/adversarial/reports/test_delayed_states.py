@@ -10,12 +10,13 @@ from keyquorum.cluster.connection import Connection
 from keyquorum_coordinator.ceremonies.driver import Driver
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import Step
+from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import description
 from keyquorum_runtime.rpc.claimed import shown
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, RELEASE, connect, next_roster, scene
-from tests.adversarial.reports.test_false_stored_headers import on_wire
-from tests.adversarial.reports.test_states_of_epochs import approved
 from tests.support.custodian import build_committee
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene
+from tests.support.keys.status import approved
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.transitions import FIVE
 

@@ -1,45 +1,39 @@
 """Liars that are no quorum of the present roster confirm nothing, even if they were one before."""
 
-import asyncio
-import hashlib
-import json
-import os
 import re
 import time
-from base64 import b64decode
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-import keyquorum
 from keyquorum.cluster.connection import Connection
 from keyquorum.console.holdings import HoldingPages
 from keyquorum.data import key_requests
-from keyquorum_core.changes.statement import Statement
-from keyquorum_core.crypto.hpke import seal
-from keyquorum_core.derivation import Combiner, encode_contributions, key_check, purpose_key, root
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.basics import DATA_PURPOSE
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.policy.bundle import PolicyBundle
-from keyquorum_core.release.ciphertext import NONCE_BYTES, SlotKey, epoch_of
-from keyquorum_core.release.key_request import KeyRequest, SignedRequest
-from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
-from keyquorum_core.release.slots import SLOT_BYTES, encode_columns
+from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_protos.v1 import changes_pb2, outlook_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, printed, scene
-from tests.adversarial.promises.test_real_epochs import agents_config
-from tests.support.custodian import PASSPHRASE
-from tests.support.fake_coordinator import share
-from tests.support.ledger import MemoryLog
+from tests.support.keys.earlier_quorums import (
+    LIARS,
+    approved,
+    caller,
+    forge,
+    give_policy,
+    grow,
+    push,
+    resign,
+    stub,
+    text_of,
+    zeros,
+)
+from tests.support.keys.invented_epochs import agents_config
+from tests.support.keys.live_cluster import ABOUT, connect, older, printed, scene
 from tests.support.scenes.transitions import successor
 
 __all__ = ["older", "scene"]
-
-LIARS = ("is-1", "no-1")
 
 
 def edit_answers(monkeypatch, state=lambda _: None, status=lambda _: None):
@@ -55,98 +49,6 @@ def edit_answers(monkeypatch, state=lambda _: None, status=lambda _: None):
         return answer
 
     monkeypatch.setattr(Connection, "unary", unary)
-
-
-def resign(scene, answer, liar, member, kind, change):
-    said = Statement.peek(answer.statements[liar])
-    message = kind.FromString(answer.contents[getattr(said, member)])
-    change(message)
-    digest = hashlib.sha256(data := message.SerializeToString()).hexdigest()
-    answer.contents[digest] = data
-    answer.statements[liar] = replace(said, **{member: digest}).sign(scene.committee.nodes[liar].keystore.identity())
-
-
-async def approved(scene, call):
-    task = asyncio.ensure_future(call)
-    async with asyncio.timeout(40):
-        while not task.done():
-            scene.approve()
-            await asyncio.sleep(0.2)
-    return task.result()
-
-
-def give_policy(scene, more="", version=50):
-    committee, now = scene.committee, int(time.time())
-    text = '@id("all") permit (principal, action, resource);' + more
-    body = PolicyBundle.make("custodian", committee.ids, {"t.cedar": text}).body()
-    made = Bulletin("demo", "policy", version, now - 1, now + 9_000_000, body, cluster_id=committee.roster.cluster_id)
-    for node in committee.nodes.values():
-        node.bulletins.accept(sign_bulletin(made, [committee.operator.identity]))
-
-
-async def grow(scene, epoch=2):
-    """From "2 of 3" to "3 of 5". key-1 gets this epoch under the new rule."""
-    await scene.running.server.changes.take_offers(decide=True)
-    await next_roster(scene, add=("jp-1", "JP"), rule={"at_least": 3})
-    await next_roster(scene, add=("de-1", "DE"))
-    give_policy(scene)
-    async with connect(scene) as client:
-        assert (await approved(scene, client.key_rotate("key-1", renew=True))).epoch == epoch
-    assert not scene.committee.quorum.is_qualified(LIARS)
-
-
-def text_of(page):
-    return " ".join(re.sub(r"<[^>]*>", " ", page.body.decode()).split())
-
-
-def caller(client):
-    return Mock(client=AsyncMock(return_value=client))
-
-
-def zeros(scene, keys, rule, epoch):
-    """Only the liars answer for this epoch, with zeros. Returns the keys that the attacker computes."""
-    c, honest, known = scene.committee, keys.Derive, []
-
-    def derive(message, **options):
-        payload = b64decode(json.loads(message.request)["payload"])
-        request = KeyRequest.parse(payload)
-        if request.epoch != epoch:
-            return honest(message, **options)
-        binding, to = SignedRequest(request, payload).binding(), request.owner_hpke
-        named = binding.job_id, binding.subject.hex(), hashlib.sha256(to).hexdigest(), Leaf.NO_EVIDENCE, "key-1", epoch
-        leaf = Leaf(*named, int(time.time()), "owner", slots=request.slot_count)
-        events = [pb.AnswerEvent(leaf=leaf.to_bytes(), leaf_proof=MemoryLog(c.log, time.time).shown(leaf.to_bytes()))]
-        own = Combiner(rule, binding.context())
-        for name in LIARS:
-            window = c.nodes[name].windows.current()
-            parts = dict.fromkeys(rule.indices_of(name), bytes(32))
-            own.add(name, parts)
-            if request.slot_count:
-                plain = encode_columns(dict.fromkeys(parts, bytes(32 * request.slot_count)))
-            else:
-                plain = bytes(_TERMS.size) + encode_contributions(parts)
-            sealed = seal(to, plain, share_info(leaf.hash(), name, to))
-            made = sign_answer(
-                window.answer_key, binding.subject, leaf.hash(), name, "key-1", epoch, window.number, sealed
-            )
-            events.append(share(made, window.statement))
-        known.append(own.result().key)
-        return Mock(read=AsyncMock(side_effect=[*events, None]))
-
-    keys.Derive = derive
-    return known
-
-
-def stub(client):
-    return client._session.connection("owner").keys
-
-
-def forge(scope, epoch, plaintext):
-    slot = os.urandom(SLOT_BYTES)
-    (context,) = scope.contexts(epoch, [slot])
-    secret = root({0: bytes(32)}, context)
-    key = SlotKey(scope.digest, epoch, slot, key_check(secret, context), purpose_key(secret, context, "data"))
-    return key.encrypt(os.urandom(NONCE_BYTES), plaintext, b"")
 
 
 @pytest.mark.parametrize("end", ["destroyed", "no longer decrypt"])
@@ -176,14 +78,6 @@ async def test_a_derived_key_of_an_earlier_rule_ends_with_its_epoch(scene, monke
         monkeypatch.setattr(key_requests, "gather", AsyncMock(return_value=answered))  # as the liars can
         with pytest.raises(KeyquorumError, match="was destroyed"):
             await key_requests.derive(client._session, DATA_PURPOSE, "data", **asked)
-
-
-async def push(scene, client, folder):
-    (folder / "plain").write_text("x")
-    owner = {"identity": scene.committee.folder / "alice.key.json", "passphrase": PASSPHRASE}
-    to = await client.key_export("key-1")
-    keyquorum.seal(folder / "plain", folder / "d.kqs", to=to, name="d", classification="personal", **owner)
-    await client.data_push(folder / "d.kqs")
 
 
 async def test_two_of_five_cannot_show_refused_data_of_the_present_epoch_as_working(scene, monkeypatch, tmp_path):

@@ -2,53 +2,20 @@
 
 import io
 import logging
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 import keyquorum.aio
-from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.keys import sealing_keys
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.server.calls import data_sets as calls
-from keyquorum_custodian.trust.owners import add_owner
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster
 from tests.support.client_world import job_folder
-from tests.support.custodian import PASSPHRASE, build_committee, save_keys
-from tests.support.data_sets import FIVE
-from tests.support.scenes.ceremony_scene import open_scene
+from tests.support.custodian import PASSPHRASE
+from tests.support.keys.false_sealing_keys import scene, two_lie
+from tests.support.keys.live_cluster import ABOUT, connect
 
-
-@pytest.fixture
-async def scene(tmp_path, monkeypatch):
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
-    c = build_committee(tmp_path / "custodians", FIVE, {"at_least": 3})
-    save_keys(c.folder, "bob", "owner")
-    for name in c.ids:
-        add_owner(c.directory(name) / "owners", (c.folder / "bob.pub.json").read_bytes())
-    async with open_scene(c, tmp_path / "coordinator") as scene:
-        await scene.generate("old")
-        async with connect(scene) as client:
-            (await client.data_key("old", **ABOUT)).close()
-        await next_roster(scene, oldest_release=RELEASE)
-        await scene.generate()
-        yield scene
-
-
-def two_lie(scene, monkeypatch):
-    """Two custodians endorse a random key for one seed. The coordinator is honest, and all five answer."""
-    c, honest, false = scene.committee, calls.sealing_keys, RecipientKey.generate()
-    *liars, _ = c.quorum.holders(0)
-    theirs = [c.nodes[name].epochs.active("key-1", 1) for name in liars]
-
-    def keys(epoch, *more, **options):
-        found = honest(epoch, *more, **options)
-        return {**found, 0: false} if any(epoch is each for each in theirs) else found
-
-    monkeypatch.setattr(calls, "sealing_keys", keys)
+__all__ = ["scene"]
 
 
 def seal(scene, tmp_path, key):

@@ -19,12 +19,10 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.coordinator.test_service_updates import owners
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.reports.test_after_growth import on_wire
-from tests.adversarial.reports.test_earlier_quorums import push
-from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
 from tests.support.custodian import PASSPHRASE
+from tests.support.keys.earlier_quorums import bobs_profile, kept, member, on_wire, push, show, warnings, with_bob
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.rights.services import owners
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["older", "owners", "scene", "with_bob"]
@@ -55,35 +53,12 @@ async def test_a_removed_member_spoils_no_rewrap_of_a_stored_data_set(scene, tmp
         assert (await alice.data_rewrap("d")).epoch == 2
 
 
-def kept(scene, epoch):
-    return [bool(dependents(each.keystore, "key-1", epoch)) for each in scene.committee.nodes.values()]
-
-
-def warnings(caplog):
-    return [each.getMessage() for each in caplog.records if each.name == "keyquorum" and each.levelno >= 30]
-
-
-async def member(scene, alice, bob, *, removed=True):
-    await alice.team_add("bob", until="1d", identity=scene.committee.folder / "bob.pub.json")
-    if removed:
-        await alice.team_remove("bob")
-    return (await bob._session.unlocked("owner")).identity
-
-
 async def seal(scene, alice, folder):
     (folder / "plain").write_text("x")
     owner = {"identity": scene.committee.folder / "alice.key.json", "passphrase": PASSPHRASE}
     to = await alice.key_export("key-1")
     keyquorum.seal(folder / "plain", folder / "d.kqs", to=to, name="d", classification="personal", **owner)
     return read_sealed(folder / "d.kqs")
-
-
-def show(patch, header):
-    def edit(_, answer):
-        if type(answer).__name__ == "StoredDataSet":
-            answer.header = header.encoded
-
-    on_wire(patch, edit)
 
 
 @pytest.mark.parametrize("lies", [True, False])

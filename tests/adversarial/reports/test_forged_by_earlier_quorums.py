@@ -3,20 +3,16 @@
 import hashlib
 import io
 import json
-import os
-import tempfile
 import time
 from base64 import b64decode
-from dataclasses import asdict, replace
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-import keyquorum.aio
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer
-from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import Statement
 from keyquorum_core.crypto.delegate import Delegate
@@ -31,27 +27,33 @@ from keyquorum_core.derivation import encode_contributions
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job import manifest as m
 from keyquorum_core.job.options import JobOptions
-from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest
 from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
-from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.attempt.holding import Holder
 from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
-from keyquorum_gpu_worker.job_end import Ending
-from keyquorum_protos.v1 import changes_pb2, reviews_pb2, sealing_pb2
+from keyquorum_protos.v1 import changes_pb2, sealing_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.adversarial.promises import test_keys_as_stated as stated
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
-from tests.adversarial.promises.test_real_epochs import agents_config
-from tests.adversarial.reports.test_after_growth import identity, invent, on_wire
-from tests.adversarial.reports.test_earlier_quorums import LIARS, approved, grow, stub
-from tests.support.custodian import PASSPHRASE, save_keys
 from tests.support.fake_coordinator import share
+from tests.support.keys.earlier_quorums import (
+    LIARS,
+    approved,
+    bobs_profile,
+    forged_outcome,
+    grow,
+    held,
+    identity,
+    invent,
+    on_wire,
+    serve_review,
+    stub,
+    with_bob,
+)
+from tests.support.keys.invented_epochs import agents_config
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
 from tests.support.ledger import MemoryLog
 
-__all__ = ["older", "scene"]
+__all__ = ["older", "scene", "with_bob"]
 
 
 def only_liars(scene, answer, roster, change):
@@ -91,28 +93,6 @@ def forged_file(roster, path, owner, owner_identity, signer):
     return header, header.open_parts(keys)
 
 
-def bobs_profile(scene, more=""):
-    c = scene.committee
-    scene.running.caller("owner", "bob")
-    text = (c.folder / "profile.toml").read_text().partition("[operator]")[0].replace("alice", "bob")
-    (c.folder / "bob.toml").write_text(text + more)
-    return keyquorum.aio.connect(c.folder / "bob.toml", passphrase=PASSPHRASE)
-
-
-@pytest.fixture(autouse=True)
-def with_bob(monkeypatch):
-    build = stated.build_committee
-
-    def more(folder):
-        c = build(folder)
-        save_keys(c.folder, "bob", "owner")
-        for name in c.ids:
-            add_owner(c.directory(name) / "owners", (c.folder / "bob.pub.json").read_bytes())
-        return c
-
-    monkeypatch.setattr(stated, "build_committee", more)
-
-
 @pytest.mark.parametrize("claim", ["signer", "owner", "nothing"])
 async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, monkeypatch, claim):
     c, stranger = scene.committee, Identity.generate()
@@ -138,67 +118,6 @@ async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, monkeyp
             return
         with pytest.raises(KeyquorumError, match="stranger"):
             await bob.decrypt(tmp_path / "f", io.BytesIO())
-
-
-def held(job, manifest, reviewers, text):
-    """What a worker makes: the artifact, and its keys."""
-    worker = SimpleNamespace(recipient=RecipientKey.generate(), identity=Identity.generate())
-    end = Ending(job, worker, int(time.time()), ())
-    end.outcome, end.exit_code, end.log = "completed", 0, bytearray(text)
-    with tempfile.TemporaryFile() as file:
-        Holder(job, manifest, reviewers, {}, file).seal(end, {})
-        file.seek(0)
-        return file.read(), worker, end
-
-
-async def forged_outcome(scene, manifest, signer, artifact, worker, end):
-    """The coordinator adds a leaf to the real ledger, and only the liars sign receipts."""
-    c, server = scene.committee, scene.running.server
-    data, envelope = m.payload(manifest), m.sign_manifest(manifest, signer)
-    job, evidence = m.job_id(data), c.evidence(worker.recipient, worker.identity, measurement=bytes(48))
-    digests = [hashlib.sha256(x).hexdigest() for x in (worker.recipient.public, evidence)]
-    leaf = Leaf(
-        job, m.subject(data).hex(), *digests, "key-1", manifest.epoch, int(time.time()), "worker", development=True
-    )
-    index = (await server.sequencer.append(leaf.to_bytes(), os.urandom(16))).index
-    await server.witnesses.cosigned(index + 1)
-    await server.changes.take_offers(decide=True)
-    signed = server.sequencer.witnessed
-    path = await server.sequencer.inclusion(index, signed.checkpoint.size)
-    end.artifacts = dict.fromkeys(
-        ("log", "result"), m.ArtifactDigest(hashlib.sha256(artifact).hexdigest(), len(artifact))
-    )
-    end.sign(leaf.time)
-    receipts = []
-    for name in LIARS:
-        w = c.nodes[name].windows.current()
-        a = sign_answer(
-            w.answer_key, m.subject(data), leaf.hash(), name, "key-1", manifest.epoch, w.number, bytes(2000)
-        )
-        receipts.append(pb.Receipt(**asdict(a.receipt()), window_statement=w.statement))
-    opening = m.Opening(job, "0" * 32, "0" * 64, 1024, True).sign(signer)
-    state = pb.Job(job_id=job, state="completed", owner=manifest.owner, key_id="key-1", epoch=manifest.epoch)
-    state.manifest, state.opening = envelope, opening
-    proof = TlogProof(index=index, proof=path, checkpoint=signed.encode()).encode()
-    return pb.Outcome(
-        job=state, leaf=leaf.to_bytes(), leaf_proof=proof, evidence=evidence, statement=end.statement, receipts=receipts
-    )
-
-
-def serve_review(monkeypatch, outcome, artifact):
-    """The coordinator's service Reviews. Returns the decisions that it gets."""
-    got = []
-
-    async def decide(request, **_):
-        got.append(Decision.peek(request.envelope))
-        return request
-
-    async def read(request, **_):
-        return reviews_pb2.ReviewPart(data=artifact[request.offset :])
-
-    service = SimpleNamespace(GetHeld=AsyncMock(return_value=outcome), ReadPart=read, Decide=decide)
-    monkeypatch.setattr(ReviewMethods, "_reviews", service)
-    return got
 
 
 async def destroyed(scene):

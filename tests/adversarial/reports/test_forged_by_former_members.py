@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import open_header
@@ -15,42 +14,13 @@ from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
-from tests.adversarial.coordinator.test_service_updates import owners
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.reports.test_after_growth import on_wire
-from tests.adversarial.reports.test_earlier_quorums import push
-from tests.adversarial.reports.test_false_stored_headers import kept, member, show, warnings
-from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
+from tests.support.keys.earlier_quorums import bobs_profile, kept, member, push, show, warnings, with_bob
+from tests.support.keys.former_members import everywhere, forge
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.rights.services import owners
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["older", "owners", "scene", "with_bob"]
-
-
-async def forge(alice, signer, folder):
-    to, me = await alice.key_export("key-1"), await alice._session.unlocked("owner")  # only public parts are used
-    (folder / "false").write_text("forged")
-    return Sealer(describe(to, me, "d", "personal", ""), to, signer, silent).seal(folder / "false", folder / "f.kqs")
-
-
-def everywhere(patch, header, complete=True):
-    def edit(request, answer):
-        if type(request).__name__ == "FindDataRequest":
-            answer.header = header.encoded
-        for each in getattr(answer, "data_sets", [answer]):
-            if type(each).__name__ == "StoredDataSet":
-                each.header, each.complete = header.encoded, complete
-
-    on_wire(patch, edit)
-    inner = Connection.unary
-
-    async def unary(self, method, request, **options):
-        kind = type(request).__name__
-        if kind in ("DataSetName", "FindDataRequest"):
-            return StoredDataSet(header=header.encoded, complete=complete)
-        return None if kind == "AddGrantRequest" else await inner(self, method, request, **options)
-
-    patch.setattr(Connection, "unary", unary)
 
 
 async def test_list_and_show_confirm_names(scene, tmp_path, monkeypatch, caplog):

@@ -5,15 +5,9 @@ import time
 from keyquorum_core.changes.owners import ListedService, ServiceValue, ended
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id
-from tests.adversarial.coordinator.test_service_updates import TERMS, folder, owners
-from tests.adversarial.reports.test_false_stored_headers import (
-    connect,
-    older,
-    on_wire,
-    push,
-    scene,
-    with_bob,
-)
+from tests.support.keys.earlier_quorums import on_wire, push, with_bob
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["folder", "older", "owners", "scene", "with_bob"]

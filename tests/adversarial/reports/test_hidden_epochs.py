@@ -4,8 +4,8 @@ import pytest
 
 from keyquorum_custodian.server.calls import description
 from keyquorum_protos.v1.changes_pb2 import StateResponse
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.reports.test_false_stored_headers import on_wire
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import connect, older, scene
 
 __all__ = ["older", "scene"]
 

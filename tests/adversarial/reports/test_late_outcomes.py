@@ -9,11 +9,12 @@ import pytest
 from keyquorum.cluster.connection import Connection
 from keyquorum.console.key_orders import KeyOrders
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.roster import RELEASE
 from keyquorum_runtime.rpc.claimed import shown
-from tests.adversarial.ceremonies.test_imported_epochs import never_got
-from tests.adversarial.promises.test_keys_as_stated import RELEASE, connect, next_roster, older, scene
-from tests.adversarial.reports.test_false_stored_headers import on_wire
-from tests.adversarial.reports.test_states_of_epochs import approved
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.epochs import never_got
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.status import approved
 
 __all__ = ["older", "scene"]
 

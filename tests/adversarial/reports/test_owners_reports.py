@@ -13,27 +13,23 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, DataNotice, slots_file
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
-from tests.adversarial.ledger import test_owners_changes
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
-from tests.adversarial.owners import test_delegates
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect
-from tests.integration.worker import test_inherited_services
 from tests.support.ceremonies import refused
+from tests.support.keys.live_cluster import ABOUT, connect, older
+from tests.support.logs.continuations import continue_with
+from tests.support.logs.revocations import Coordinator
+from tests.support.rights.owners_changes import last
+from tests.support.rights.owners_changes import scene as grants
+from tests.support.rights.services import owners
+from tests.support.rights.teams import own
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import knowing_decided, withhold_decisions
 
-own, grants = test_delegates.own, test_owners_changes.scene
-older, owners = test_inherited_services.older, test_inherited_services.owners
+__all__ = ["grants", "older", "own", "owners"]
 
 
 def continued(team, changes):
     continue_with(team.committee, changes)
     team.node = team.committee.nodes["ch-1"]
-
-
-def last(committee):
-    return committee.ledger.contents[max(committee.ledger.contents)]
 
 
 @pytest.mark.parametrize("other_kept_list", [True, False])

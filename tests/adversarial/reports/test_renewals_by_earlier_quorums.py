@@ -28,13 +28,12 @@ from keyquorum_gpu_worker.jail.scratch import choose_base
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import sealing_pb2
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
-from tests.adversarial.promises.test_real_epochs import agents_config
-from tests.adversarial.reports.test_earlier_quorums import LIARS, grow, push
-from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
 from tests.support.client_world import job_folder
 from tests.support.custodian import Committee
 from tests.support.fake_coordinator import share
+from tests.support.keys.earlier_quorums import LIARS, bobs_profile, grow, push, with_bob
+from tests.support.keys.invented_epochs import agents_config
+from tests.support.keys.live_cluster import connect, older, scene
 from tests.support.ledger import MemoryLog
 
 __all__ = ["older", "scene", "with_bob"]

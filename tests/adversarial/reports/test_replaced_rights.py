@@ -19,10 +19,10 @@ from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.server.calls.collateral import CollateralService
 from keyquorum_protos.v1 import collateral_pb2 as pb
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator
-from tests.adversarial.ledger.test_owners_changes import scene
-from tests.e2e.data.test_clean_room import COPY, START, room, running
 from tests.support.ceremonies import refused
+from tests.support.logs.revocations import Coordinator
+from tests.support.rights.clean_room import COPY, START, room, running
+from tests.support.rights.owners_changes import scene
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, show
 from tests.support.vendors.vendor_services import appoint

@@ -1,30 +1,17 @@
 """A command calls an epoch active only if the custodians state that now."""
 
-import asyncio
 from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum_coordinator.ceremonies.driver import Driver
 from keyquorum_core.ceremony.states import Step
+from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import description
-from tests.adversarial.promises.test_keys_as_stated import (
-    RELEASE,
-    connect,
-    next_roster,
-    older,
-    scene,
-)
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.status import approved
 
 __all__ = ["older", "scene"]
-
-
-async def approved(scene, call):
-    task = asyncio.ensure_future(call)
-    while not task.done():
-        scene.approve()
-        await asyncio.wait([task], timeout=0.1)
-    return await task
 
 
 @pytest.mark.parametrize("then", ["retired", "destroyed", "newest-destroyed"])

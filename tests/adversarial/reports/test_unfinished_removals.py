@@ -11,22 +11,17 @@ from keyquorum_coordinator.cli.init import issue_certificate
 from keyquorum_core.errors import KeyquorumError, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_runtime.rpc.guard import Peer
-from tests.adversarial.joining import test_certificates_of_removed_members as members
-from tests.adversarial.joining.test_removals_after_a_restore import certified
-from tests.adversarial.ledger import test_documents_in_ledger
-from tests.adversarial.operators.test_owners_added_by_hand import fresh
 from tests.support import ceremonies
+from tests.support.boards import certificates as members
+from tests.support.boards.by_hand import fresh
+from tests.support.boards.certificates import certified
+from tests.support.boards.founded import founded, scene
+from tests.support.logs.documents import cluster
+from tests.support.rights.removals import owners, replaced
 from tests.support.scenes import transfers
 from tests.support.scenes.transitions import continue_log, vouch
 
-founded, scene, cluster = members.founded, members.scene, test_documents_in_ledger.cluster
-
-
-@pytest.fixture
-def owners(tmp_path):
-    made = transfers.Scene(tmp_path / "c")
-    yield made
-    made.committee.close()
+__all__ = ["cluster", "founded", "owners", "scene"]
 
 
 @pytest.mark.parametrize("removal", ["undecided", "lost", "decided"])
@@ -42,12 +37,6 @@ def test_only_a_decided_removal_frees_a_name_for_a_transfer(owners, removal):
     assert owners.offers() == []
     owners.passes(transfers.PERIOD)
     assert len(owners.offers()) == (3 if removal == "decided" else 0)
-
-
-def replaced(scene, name, out):
-    said = scene.coordinator("issue-cert", "--role", "owner", "--name", name, "--replace", "--out", out)
-    assert "spiffe://" in said
-    return Peer("demo", "owner", name, (out / f"{name}-cert.pem").read_bytes())
 
 
 @pytest.mark.parametrize("state", ["running", "restored", "new", "lost"])

@@ -13,19 +13,16 @@ from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.owners import CipherValue
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import KeyquorumError, Reason
-from tests.adversarial.coordinator import test_service_updates
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator, revoke
-from tests.adversarial.coordinator.test_service_updates import TERMS
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
-from tests.adversarial.owners import test_transfers
-from tests.adversarial.promises.test_keys_as_stated import connect
-from tests.adversarial.transitions.test_former_heirs import alices_service
+from tests.support.keys.epochs import committee
+from tests.support.keys.live_cluster import connect, older
+from tests.support.logs.continuations import continue_with
+from tests.support.logs.revocations import Coordinator, revoke
+from tests.support.rights.services import TERMS, folder, owners
+from tests.support.rights.transfers import alices_service, scene, template
 from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transitions import withhold_decisions
 
-committee, folder = test_service_updates.committee, test_service_updates.folder
-older, owners = test_service_updates.older, test_service_updates.owners
-scene, template = test_transfers.scene, test_transfers.template
+__all__ = ["committee", "folder", "older", "owners", "scene", "template"]
 
 
 def last(c):

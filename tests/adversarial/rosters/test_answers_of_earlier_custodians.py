@@ -19,9 +19,12 @@ from keyquorum.jobs.services import methods as services
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.errors import Reason, UnavailableError
-from tests.adversarial.ceremonies.test_lost_epochs import approved
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, next_roster
-from tests.adversarial.rosters.test_held_sealing_keys import bobs_profile, folder, hold, older, rotate, scene, with_bob
+from tests.support.client_world import job_folder
+from tests.support.keys.earlier_quorums import bobs_profile, with_bob
+from tests.support.keys.erasures import approved
+from tests.support.keys.held_requests import hold, rotate
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.rights.services import folder
 
 __all__ = ["folder", "older", "scene", "with_bob"]
 

@@ -17,13 +17,12 @@ from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_custodian.trust.approvals import Approvals
-from tests.adversarial.ledger.test_continuations import last
-from tests.adversarial.ledger.test_documents_in_ledger import Cluster, cluster
-from tests.adversarial.promises.test_epochs_in_the_ledger import committee, epochs
-from tests.adversarial.rosters import test_refused_logs
-from tests.adversarial.rosters.test_false_logs_of_newcomers import continue_real_log, show_false_log
 from tests.support.ceremonies import Rebuild
 from tests.support.custodian import new_roster
+from tests.support.keys.epochs import committee, epochs
+from tests.support.logs import continuations as test_refused_logs
+from tests.support.logs.continuations import continue_real_log, last, show_false_log
+from tests.support.logs.documents import Cluster, cluster
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.changes import ask
 from tests.support.scenes.promises import open_committee

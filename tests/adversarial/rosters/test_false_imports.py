@@ -8,17 +8,14 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
-from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_custodian.server.calls.statements import state
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with, shown
-from tests.adversarial.promises.test_epochs_in_the_ledger import epochs, five, invented
-from tests.adversarial.rosters.test_missed_replacements import cut_off, witnessed
 from tests.support.ceremonies import Make, Rebuild, approve, certificate_of, refused
 from tests.support.custodian import build_committee
+from tests.support.keys.epochs import epochs, five, invented
+from tests.support.logs.continuations import bring_back, import_in_fork, shown
+from tests.support.logs.roster_decisions import cut_off, witnessed
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.changes import let_ledger_decide, show
 from tests.support.scenes.promises import open_committee
@@ -26,27 +23,6 @@ from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import FIVE, Clock, add_witness, enter_offers, knowing_decided, next_roster, vouch
 
 __all__ = ["five", "witnessed"]
-
-
-def import_in_fork(c, fork, stolen, entry):
-    roster, now = c.roster, int(c.clock())
-    for name, identity in stolen.items():
-        body = write_members(OldEpochs(name, roster.digest, (entry,)))
-        change = Bulletin(roster.cluster, KIND, 1, now, now + 1, body, cluster_id=roster.cluster_id)
-        fork.enter(sign_bulletin(change, [identity]))
-    vouch(c, ["ch-1"], keys=stolen, log=fork)
-    assert c.nodes["ch-1"].changes.has(IMPORTED)
-
-
-def bring_back(c, disk):
-    """Continue the real log, with the disk on which ch-1 has read the fork."""
-    c.close()
-    for each in c.directory("ch-1").glob("keystore*"):
-        each.unlink()
-    moved = [each.rename(c.directory("ch-1") / each.name) for each in disk.glob("keystore*")]
-    assert moved
-    c.roster = peek_roster(c.roster_envelope)
-    continue_with(c, c.ledger.contents)
 
 
 def stated(c, name):

@@ -12,46 +12,16 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import REVOCATIONS
-from keyquorum_custodian.transitions.requests import Requests
-from tests.adversarial.ledger.test_continuations import last
-from tests.adversarial.ledger.test_documents_in_ledger import cluster
-from tests.adversarial.promises.test_epochs_in_the_ledger import committee, epochs
-from tests.adversarial.rosters import test_refused_logs
 from tests.support.ceremonies import Make, refused
 from tests.support.custodian import new_roster
-from tests.support.scenes.restoring import all_say, wreck_and_restore
+from tests.support.keys.epochs import committee, epochs
+from tests.support.logs import continuations as test_refused_logs
+from tests.support.logs.continuations import continue_real_log, last, show_false_log
+from tests.support.logs.documents import cluster
+from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.transitions import approve, continue_log, enter_offers, next_roster, serving, vouch
 
 __all__ = ["cluster", "committee"]
-
-
-def show_false_log(c, before, contents, name="ch-1"):
-    """Only this custodian reads a log that goes back to the changes ``before``. Returns the real log."""
-    real = c.ledger
-    real.enter(c.roster_envelope)
-    continue_log(c, last(real, real.size - 1), before, entered=False)
-    vouch(c, [name])
-    c.nodes[name].reader.require_complete()
-    for each in contents:
-        c.ledger.enter(each)
-    vouch(c, [name])
-    return real
-
-
-def continue_real_log(c, real, monkeypatch, name="ch-1"):
-    """The admins approve what they must, and the custodian returns."""
-    monkeypatch.setattr(Requests, "approved", lambda *_: True)
-    real.signer, c.ledger = c.ledger.signer, real
-    real.enter(c.roster_envelope)
-    continue_log(c, last(real), real.contents)
-    vouch(c)
-    node = c.nodes[name]
-    if node.restore_state.restored:
-        nonce, _ = node.restoration.challenge()
-        node.restoration.vouch(nonce, all_say(c, name, nonce))
-    vouch(c)
-    assert name in serving(c)
-    return node
 
 
 def test_a_restored_custodian_keeps_no_import_of_replaced_keys(committee, monkeypatch):

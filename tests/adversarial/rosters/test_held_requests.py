@@ -3,8 +3,6 @@
 The custodians keep their keys, and so stand for thieves of the earlier roster's keys.
 """
 
-import time
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -13,27 +11,13 @@ from keyquorum.cluster import asking
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, next_roster, older, scene
-from tests.adversarial.promises.test_real_epochs import EarlierQuorum, agents_config
+from tests.support.client_world import job_folder
+from tests.support.keys.held_requests import end, rekey, renew
+from tests.support.keys.invented_epochs import EarlierQuorum, agents_config
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
 
 __all__ = ["older", "scene"]
-
-
-def end(scene, profile):
-    object.__setattr__(profile.roster, "expires_at", int(time.time()))
-
-
-def renew(scene, profile, **changes):
-    old = profile.roster
-    new = replace(old, version=old.version + 1, previous=old.digest, first_roster=old.cluster_id, **changes)
-    profile.advance([sign_roster(new, [scene.committee.operator.identity])])
-
-
-def rekey(scene, profile):
-    custodians = tuple(replace(each, identity=Identity.generate().public) for each in profile.roster.custodians)
-    renew(scene, profile, custodians=custodians)
 
 
 async def held(scene, folder, monkeypatch, work, meanwhile):

@@ -13,31 +13,14 @@ from keyquorum.data import key_requests
 from keyquorum.data.formats import keyed
 from keyquorum.data.sealed import opening
 from keyquorum.jobs import methods
-from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, Reason
-from tests.adversarial.coordinator.test_service_updates import folder
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, next_roster, older, scene
-from tests.adversarial.reports.test_forged_by_earlier_quorums import bobs_profile, with_bob
-from tests.adversarial.rosters.test_held_requests import end, rekey
+from tests.support.client_world import job_folder
+from tests.support.keys.earlier_quorums import bobs_profile, with_bob
+from tests.support.keys.held_requests import end, hold, rekey, rotate
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.rights.services import folder
 
 __all__ = ["folder", "older", "scene", "with_bob"]
-
-
-def hold(monkeypatch, holder, name, meanwhile):
-    """The next call returns only after ``meanwhile``."""
-    real = getattr(holder, name)
-
-    async def delayed(*given, **named):
-        monkeypatch.setattr(holder, name, real)
-        answer = await real(*given, **named)
-        await meanwhile()
-        return answer
-
-    monkeypatch.setattr(holder, name, delayed)
-
-
-async def rotate(scene):
-    await scene.run(await scene.plan(Kind.ROTATE))
 
 
 @pytest.mark.parametrize("work", ["job", "data key", "cipher", "sealed file", "sealing key"])

@@ -4,11 +4,11 @@ import pytest
 
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
-from tests.adversarial.ledger import test_documents_in_ledger
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
+from tests.support.logs.continuations import continue_with
+from tests.support.logs.documents import cluster
 from tests.support.scenes.transitions import withhold_decisions
 
-cluster = test_documents_in_ledger.cluster
+__all__ = ["cluster"]
 
 
 @pytest.mark.parametrize("had_one", [False, True])

@@ -8,8 +8,9 @@ from keyquorum.cluster.progress import silent
 from keyquorum.jobs.methods import JobMethods, read_folder
 from keyquorum.jobs.packed import packing
 from keyquorum_core.errors import Reason
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, job_folder
-from tests.adversarial.rosters.test_held_sealing_keys import older, rotate, scene
+from tests.support.client_world import job_folder
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
 
 __all__ = ["older", "scene"]
 

@@ -14,12 +14,10 @@ from keyquorum_core.changes.statement import Statement
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Operator, peek_roster, sign_roster
-from tests.adversarial.ledger.test_client_follows_custodians import Coordinator, changed
-from tests.adversarial.ledger.test_roster_decisions import withdrawal
-from tests.adversarial.rosters.test_rivals_and_late_decisions import Echoing
-from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, five, others, restart_with
-from tests.adversarial.running.test_rosters_after_continuations import settle
 from tests.support.custodian import new_roster
+from tests.support.logs.lying_answers import Coordinator, Echoing, changed
+from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, five, others, restart_with, settle
+from tests.support.logs.roster_decisions import withdrawal
 from tests.support.scenes.transitions import add_witness, continue_log, knowing_decided, next_roster, successor, vouch
 
 __all__ = ["changed", "five"]

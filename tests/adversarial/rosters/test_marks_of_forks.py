@@ -13,9 +13,10 @@ from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import sign_bulletin
-from tests.adversarial.rosters.test_false_imports import bring_back
-from tests.adversarial.rosters.test_missed_replacements import cut_off, five, witnessed
 from tests.support.ceremonies import refused
+from tests.support.keys.epochs import five
+from tests.support.logs.continuations import bring_back
+from tests.support.logs.roster_decisions import cut_off, witnessed
 from tests.support.scenes.changes import acceptance
 from tests.support.scenes.transitions import vouch
 

@@ -6,44 +6,13 @@ from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import Reason
 from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from tests.adversarial.promises.test_epochs_in_the_ledger import ROTATED, epochs, five, invented, plant
 from tests.support.ceremonies import Make, certificate_of, refused
-from tests.support.renewing import NEXT, copied, open_copy, prepared
-from tests.support.scenes.changes import enter, show
-from tests.support.scenes.restoring import enrol
-from tests.support.scenes.transitions import add_witness, enter_offers, knowing_decided, next_roster, vouch
+from tests.support.keys.epochs import ROTATED, epochs, five, invented, plant
+from tests.support.logs.roster_decisions import cut_off, witnessed
+from tests.support.scenes.changes import enter
+from tests.support.scenes.transitions import vouch
 
-__all__ = ["five"]
-
-
-def cut_off(c, folder):
-    """ch-1 misses the new keys of the last custodian. The attacker then corrupts two others.
-
-    Returns the fork that ch-1 reads, and the attacker's three keys."""
-    victim, *_, replaced = c.ids
-    before = c.roster
-    stolen = {name: c.nodes[name].identity for name in c.ids[2:]}
-    fork, disk = c.ledger.fork(c.ledger.size), copied(c, victim, folder)
-    card = prepared(c, replaced).card.custodian
-    c.close()
-    enrol(c, card, NEXT)
-    c.ledger.enter(c.roster_envelope)
-    for name in c.ids[1:]:
-        c.open(name, shown=False)
-    enter_offers(c, replaced)
-    assert not vouch(c, keys=["w1"])
-    assert knowing_decided(c, c.roster_envelope) == set(c.ids[1:])
-    c.nodes[victim], c.roster = open_copy(c, disk), before
-    return fork, stolen
-
-
-@pytest.fixture
-def witnessed(five):
-    next_roster(five, witnesses=(add_witness(five),))
-    show(five)
-    enter_offers(five, *five.ids[:2])
-    show(five)
-    return five
+__all__ = ["five", "witnessed"]
 
 
 @pytest.mark.parametrize("number", [2, 999], ids=["erased", "followed"])

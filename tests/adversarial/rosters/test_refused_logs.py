@@ -2,16 +2,12 @@
 
 from contextlib import suppress
 
-from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.legacy.epoch_lists import KIND, OldEpochs
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.transitions.requests import Requests
-from tests.adversarial.ledger.test_continuations import last
-from tests.adversarial.promises.test_epochs_in_the_ledger import cancellation, committee, epochs
-from tests.adversarial.transitions.test_decided_changes_stay import continue_honestly
-from tests.support.ceremonies import Make, certificate_of
-from tests.support.renewing import renew
+from tests.support.ceremonies import Make
+from tests.support.keys.epochs import cancellation, committee, epochs
+from tests.support.logs.continuations import false_lists, last
+from tests.support.logs.live_continuations import continue_honestly
 from tests.support.scenes.changes import enter
 from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.transitions import continue_log, enter_offers, knowing_decided, vouch
@@ -37,22 +33,6 @@ def test_a_cancelled_certificate_in_a_refused_log_retires_no_epoch(committee):
     assert knowing_decided(c, cancelled) == set(c.ids)
     refuse_and_continue(c, before, make.certificate)
     assert {epochs(c, name)[-1] for name in c.ids} == {(1, "active")}
-
-
-def false_lists(c, number):
-    """An import that calls this epoch erased. The attacker takes each key after the one before it is replaced."""
-    first, now, lists = c.roster, int(c.clock()), []
-    entry = f"key-1/{number}/{certificate_of(c, 'key-1', number)[1].digest}"
-    for name in c.ids:
-        body = write_members(OldEpochs(name, first.digest, (entry,)))
-        change = Bulletin(first.cluster, KIND, 1, now, now + 1, body, cluster_id=first.cluster_id)
-        lists.append(sign_bulletin(change, [c.nodes[name].identity]))
-        renew(c, name)
-        c.ledger.enter(c.roster_envelope)
-        enter_offers(c, name)
-        assert not vouch(c)
-        assert knowing_decided(c, c.roster_envelope) == set(c.ids)
-    return lists
 
 
 def test_replaced_keys_erase_no_epoch_in_a_refused_log(committee):

@@ -14,31 +14,18 @@ from keyquorum.data.small.source import Seen, Source
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.statement import Statement
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import sign_roster
-from tests.adversarial.ledger.test_client_follows_custodians import Coordinator
-from tests.adversarial.ledger.test_roster_decisions import withdrawal
-from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene
-from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, others, restart_with
-from tests.adversarial.running.test_rosters_after_continuations import settle
 from tests.support.custodian import build_committee, new_roster
+from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.logs.lying_answers import Coordinator, Echoing
+from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, others, restart_with, settle
+from tests.support.logs.roster_decisions import withdrawal
 from tests.support.scenes.ceremony_scene import refusal
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.transitions import FIVE, Clock, add_witness, approve, continue_log, knowing_decided, vouch
 
 __all__ = ["older", "scene"]
-
-
-class Echoing(Coordinator):
-    """The corrupt custodians repeat the statement of the deceived one."""
-
-    async def unary(self, method, request):
-        answer = await super().unary(method, request)
-        for name in CORRUPT if answer.statements else ():
-            identity = self.committee.nodes[name].keystore.identity()
-            answer.statements[name] = Statement.peek(answer.statements[DECEIVED]).sign(identity)
-        return answer
 
 
 @pytest.fixture

@@ -12,9 +12,8 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
-from tests.adversarial.coordinator.test_lying_board import called, key_of, made
-from tests.adversarial.joining.test_used_folders import joined_before_per_leaves, left
-from tests.adversarial.ledger.test_trust_starts_today import QUINN, following
+from tests.support.boards.former_operators import QUINN, following, joined_before_per_leaves, left
+from tests.support.boards.lying_board import called, key_of, made
 
 __all__ = ["called", "left", "made"]
 

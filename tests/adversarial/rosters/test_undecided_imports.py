@@ -7,14 +7,13 @@ from keyquorum.jobs.packed import packing
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import RELEASE, peek_roster
 from keyquorum_custodian.server.calls.statements import state
-from tests.adversarial.ceremonies.test_imported_epochs import keep_back_the_list_of
-from tests.adversarial.ledger.test_epochs_in_continuations import shown
-from tests.adversarial.promises import test_keys_as_stated
-from tests.adversarial.promises.test_epochs_in_the_ledger import ROTATED, epochs
-from tests.adversarial.promises.test_keys_as_stated import connect, job_folder, older
-from tests.adversarial.rosters.test_false_imports import import_in_fork
-from tests.adversarial.rosters.test_missed_replacements import cut_off
 from tests.support.ceremonies import Make, certificate_of, refused
+from tests.support.client_world import job_folder
+from tests.support.keys import live_cluster as test_keys_as_stated
+from tests.support.keys.epochs import ROTATED, epochs, keep_back_the_list_of
+from tests.support.keys.live_cluster import connect, older
+from tests.support.logs.continuations import import_in_fork, shown
+from tests.support.logs.roster_decisions import cut_off
 from tests.support.scenes.changes import let_ledger_decide, show
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import add_witness, enter_offers, next_roster, vouch

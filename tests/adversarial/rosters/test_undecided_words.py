@@ -14,11 +14,10 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.ledger.test_epochs_in_continuations import committee
-from tests.adversarial.promises.test_epochs_in_the_ledger import notice
-from tests.adversarial.rosters.test_false_imports import bring_back
-from tests.adversarial.rosters.test_missed_replacements import cut_off, five, witnessed
 from tests.support.ceremonies import Make, refused
+from tests.support.keys.epochs import committee, five, notice
+from tests.support.logs.continuations import bring_back
+from tests.support.logs.roster_decisions import cut_off, witnessed
 from tests.support.renewing import NEXT, copied, open_copy, prepared
 from tests.support.scenes.changes import acceptance, ask, enter
 from tests.support.scenes.restoring import enrol

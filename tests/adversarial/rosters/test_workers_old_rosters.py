@@ -3,8 +3,6 @@
 The fake cluster is the attacker: a coordinator with the stolen keys of roster 1.
 """
 
-# ruff: noqa: F811
-
 import asyncio
 import time
 from dataclasses import replace
@@ -29,10 +27,12 @@ from keyquorum_gpu_worker.pool.parent import Pool
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint
-from tests.adversarial.ranks import test_meeting as meetings
 from tests.support.client_world import the_world
 from tests.support.fakes.fake_worker_service import FakeCluster
-from tests.unit.machines.test_guest_volume import worker  # noqa: F401
+from tests.support.jobs import meeting as meetings
+from tests.support.machines.volume import worker
+
+__all__ = ["worker"]
 
 POLICY = KeyPolicy(lease_seconds=3600, reattest_seconds=1800)
 

@@ -16,10 +16,10 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as kms
 from keyquorum_protos.v1.coordinator_pb2 import GetKeyRequest
 from keyquorum_protos.v1.kubernetes_kms_pb2_grpc import KeyManagementServiceStub
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
-from tests.adversarial.reports.test_earlier_quorums import LIARS, approved, grow, text_of
-from tests.adversarial.running.test_running_ciphers import five, start
 from tests.support.custodian import PASSPHRASE
+from tests.support.jobs.ciphers import five, start
+from tests.support.keys.earlier_quorums import LIARS, approved, grow, text_of
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
 from tests.support.processes.console import console_of
 from tests.support.processes.gateway import allow
 

@@ -5,10 +5,9 @@ import pytest
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.operators.roster import RELEASE
-from tests.adversarial.ledger.test_roster_decisions import later, withdrawal
-from tests.adversarial.running import test_missed_rosters as missed
-from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, others, outcome, restart_with
 from tests.support.custodian import build_committee, new_roster
+from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, five, others, outcome, restart_with, three
+from tests.support.logs.roster_decisions import later, withdrawal
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import (
@@ -23,7 +22,8 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-three, five = missed.three, missed.five
+__all__ = ["five", "three"]
+
 NEWCOMERS = ("se-1", "se-2", "se-3")
 
 

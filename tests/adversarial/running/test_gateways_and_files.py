@@ -5,7 +5,6 @@ import shutil
 import time
 from base64 import b64encode
 from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock, Mock
 
 import httpx
 import pytest
@@ -13,11 +12,11 @@ import pytest
 from keyquorum.cli import run
 from keyquorum.gateway.config import Options
 from keyquorum.gateway.process import serving
-from keyquorum_protos.v1.coordinator_pb2 import AnswerEvent
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene
-from tests.adversarial.reports.test_earlier_quorums import LIARS, approved, forge, grow, stub, zeros
 from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE, new_roster
+from tests.support.keys.earlier_quorums import LIARS, approved, forge, grow, stub, zeros
+from tests.support.keys.held_requests import hold_answers
+from tests.support.keys.live_cluster import ABOUT, connect, older, scene
 from tests.support.processes.gateway import allow
 
 __all__ = ["older", "scene"]
@@ -35,27 +34,6 @@ async def gateway(client, folder):
             return asyncio.create_task(http.put(url, json=body, headers={"X-Vault-Token": token}))
 
         yield call
-
-
-def hold_answers(keys):
-    """The coordinator holds the answers to the next request back."""
-    derive, held, free, events = keys.Derive, asyncio.Event(), asyncio.Event(), []
-
-    def delayed(message, **options):
-        keys.Derive, call = derive, derive(message, **options)
-
-        async def read():
-            if not held.is_set():
-                while isinstance(event := await call.read(), AnswerEvent):
-                    events.append(event)
-                held.set()
-            await free.wait()
-            return events.pop(0) if events else None
-
-        return Mock(read=AsyncMock(side_effect=read))
-
-    keys.Derive = delayed
-    return held, free
 
 
 def follow(scene, client):

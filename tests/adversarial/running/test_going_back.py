@@ -11,16 +11,16 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.ended_epochs import EndedEpochs
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.server.calls import ledger_copies, release_stream, services
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
-from tests.adversarial.coordinator.test_lying_board import founded, made
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, RELEASE, connect, fails, next_roster, older, scene
-from tests.adversarial.reports.test_false_stored_headers import on_wire
-from tests.adversarial.running.test_running_ciphers import five, hidden_from_one
-from tests.adversarial.running.test_running_clients import LIARS
 from tests.support.board import PASSPHRASE
+from tests.support.boards.lying_board import founded, made
+from tests.support.jobs.ciphers import LIARS, five, hidden_from_one
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
 from tests.support.processes.console import console_of
 
 __all__ = ["five", "founded", "made", "older", "scene"]

@@ -12,22 +12,21 @@ from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, ceremony_
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from tests.adversarial.ceremonies.test_imported_epochs import never_got
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with, shown
-from tests.adversarial.owners import test_delegates, test_transfers
-from tests.adversarial.promises import test_epochs_in_the_ledger
-from tests.adversarial.running import test_kept_transfers
-from tests.adversarial.running.test_kept_epochs import list_of
-from tests.adversarial.running.test_kept_from_a_fork import CUT_OFF, HONEST, LIAR
-from tests.adversarial.running.test_kept_transfers import limit, session_of
 from tests.support import ceremonies
 from tests.support.ceremonies import Make, certificate_of, refused
+from tests.support.keys import epochs as test_epochs_in_the_ledger
+from tests.support.keys.epochs import five, list_of, never_got
+from tests.support.logs.continuations import continue_with, shown
+from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c
+from tests.support.logs.kept_transfers import limit, session_of
+from tests.support.rights import teams as test_delegates
+from tests.support.rights.teams import own
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import enter_offers, vouch, withhold_decisions
 
-c, five, own = test_kept_transfers.c, test_epochs_in_the_ledger.five, test_delegates.own
-template, scene = test_transfers.template, test_transfers.scene
+__all__ = ["c", "five", "own", "scene", "template"]
 
 
 def test_a_kept_certificate_hides_no_cancellation(five):

@@ -11,33 +11,24 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.epochs import Span
-from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.legacy.epoch_lists import HELD, KIND, old_epoch, old_key
+from keyquorum_core.legacy.epoch_lists import HELD, old_epoch, old_key
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.offload import at_once
-from tests.adversarial.ceremonies.test_imported_epochs import never_got
-from tests.adversarial.ledger.test_epochs_in_continuations import continue_with, shown
-from tests.adversarial.owners import test_transfers
-from tests.adversarial.promises import test_epochs_in_the_ledger
-from tests.adversarial.running import test_kept_transfers
-from tests.adversarial.running.test_kept_from_a_fork import CUT_OFF, HONEST, LIAR
-from tests.adversarial.running.test_kept_transfers import limit, recover, rejoin, session_of
 from tests.support import ceremonies
 from tests.support.ceremonies import Make, certificate_of, refused
+from tests.support.keys.epochs import committee, list_of, never_got
+from tests.support.logs.continuations import continue_with, shown
+from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c
+from tests.support.logs.kept_transfers import earlier, limit, recover, rejoin, session_of
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import vouch, withhold_decisions
 
-c, earlier, committee = test_kept_transfers.c, test_kept_transfers.earlier, test_epochs_in_the_ledger.committee
-template, scene = test_transfers.template, test_transfers.scene
-
-
-def list_of(committee, name):
-    offers = (each for offer in committee.nodes[name].changes.offers for each in offer())
-    return next(each for each in offers if name_of(each).topic.kind == KIND)
+__all__ = ["c", "committee", "earlier", "scene", "template"]
 
 
 @pytest.mark.parametrize("certificate", ["unseen", "in a fork", "kept"])

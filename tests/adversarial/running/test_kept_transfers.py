@@ -11,7 +11,6 @@ from keyquorum.data.small.epochs import Epochs
 from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import Transfer
-from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import RefusedError, StateError
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -19,36 +18,13 @@ from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.release.services import require_in_force
 from keyquorum_custodian.release.slots import check_slots
 from keyquorum_custodian.trust.members import require_no_listed_third
-from tests.adversarial.coordinator.test_nothing_to_change import FIRST, SECOND, Coordinator
-from tests.adversarial.ledger.test_continuations import last
-from tests.adversarial.running import test_kept_from_a_fork
-from tests.adversarial.running.test_kept_from_a_fork import CUT_OFF, HONEST, LIAR, decide_beside_a_fork, push
-from tests.support.scenes.changes import acceptance, owners_change
-from tests.support.scenes.transitions import DAY, approve, continue_log, enter_offers, serving, vouch
+from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c, decide_beside_a_fork, push
+from tests.support.logs.kept_transfers import earlier, limit, recover, rejoin, session_of
+from tests.support.logs.revocations import FIRST, SECOND
+from tests.support.scenes.changes import owners_change
+from tests.support.scenes.transitions import DAY, vouch
 
-c = test_kept_from_a_fork.c
-
-
-def session_of(c):
-    return SimpleNamespace(changes=lambda _: Coordinator(c))
-
-
-def limit(c, keys, oldest):
-    value = CipherValue(owner="alice", identity=keys.identity.public, key_id="key-1", name="notes", oldest=oldest)
-    return owners_change(c, keys.identity, value)
-
-
-def recover(c, giver, heir, readers):
-    """Operators transfer the name alice. Returns the words of ``readers``, after the waiting period."""
-    value = Transfer("alice", giver.identity.public, "alice", heir.identity.public.fingerprint, True)
-    content = sign_bulletin(value.change(c.roster, int(c.clock())), [c.operator.identity])
-    c.ledger.enter(content)
-    c.ledger.enter(acceptance(c, heir, content))
-    for _ in range(16):
-        vouch(c, readers, ["w1"])
-        words = {name: c.nodes[name].waiting.offers() for name in readers}
-        c.clock.now += DAY // 2
-    return {name: word for name, (word,) in words.items()}
+__all__ = ["c", "earlier"]
 
 
 def recover_beside_a_fork(c, first, second):
@@ -62,23 +38,6 @@ def recover_beside_a_fork(c, first, second):
     for word in recover(c, second, c.owner, [HONEST, LIAR]).values():
         c.ledger.enter(word)
     rejoin(c)
-
-
-def rejoin(c):
-    vouch(c, [HONEST, LIAR], ["w1"])
-    continue_log(c, last(c.ledger), c.ledger.contents)
-    vouch(c)
-    approve(c.nodes[CUT_OFF], "continuation")
-    vouch(c)
-    enter_offers(c, *c.ids)
-    c.clock.now += 3 * DAY
-    vouch(c)
-    assert serving(c) == set(c.ids)
-
-
-@pytest.fixture
-def earlier(c):
-    return [replace(c.owner, identity=Identity.generate()) for _ in range(2)]
 
 
 def test_a_forks_transfer_hides_no_inherited_limit(c, earlier):

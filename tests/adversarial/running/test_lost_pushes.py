@@ -9,13 +9,13 @@ from keyquorum_coordinator.ledger.restoring import continuing
 from keyquorum_coordinator.storage.database import Database, make_engine
 from keyquorum_core.errors import Reason
 from keyquorum_core.leaves.types import Change
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster
-from tests.adversarial.transitions.test_overlapping_commands import delay
-from tests.adversarial.transitions.test_stored_names import sealed
-from tests.integration.worker import test_inherited_services
+from tests.support.keys.held_requests import delay
+from tests.support.keys.live_cluster import connect, fails, next_roster, older
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import sealed
 from tests.support.scenes.transitions import approve, withhold_decisions
 
-older, owners = test_inherited_services.older, test_inherited_services.owners
+__all__ = ["older", "owners"]
 
 
 async def lose_the_push(scene, monkeypatch):

@@ -3,9 +3,8 @@
 import pytest
 
 from keyquorum_core.operators.roster import peek_roster
-from tests.adversarial.ledger.test_roster_decisions import later, withdrawal, withhold
-from tests.adversarial.running import test_missed_rosters as missed
-from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, others, restart_with
+from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, five, others, restart_with
+from tests.support.logs.roster_decisions import later, withdrawal, withhold
 from tests.support.scenes.transitions import (
     add_witness,
     approve,
@@ -17,7 +16,8 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-five = missed.five
+__all__ = ["five"]
+
 WITNESS = ["w1"]
 
 

@@ -6,11 +6,10 @@ from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import peek_roster
-from tests.adversarial.ledger.test_roster_decisions import later, withdrawal, withhold
-from tests.adversarial.running import test_missed_rosters as missed
-from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, others, outcome, restart_with
 from tests.support.custodian import new_roster
 from tests.support.ledger import MemoryLog
+from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, five, others, outcome, restart_with
+from tests.support.logs.roster_decisions import later, withdrawal, withhold
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import (
@@ -24,7 +23,8 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-five = missed.five
+__all__ = ["five"]
+
 WITNESS = ["w1"]
 
 

@@ -1,16 +1,20 @@
 """A custodian misses a roster's leaf. Later, the attacker has a quorum of the old roster, but none of the new one."""
 
-import pytest
-
-from keyquorum_core.changes.agreement import Outcome, Statements
-from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.statement import Question, Statement
-from tests.adversarial.ledger.test_roster_decisions import later, withdrawal, withhold
-from tests.support.custodian import build_committee, new_roster
-from tests.support.scenes.changes import let_ledger_decide, signed_statements
+from keyquorum_core.changes.agreement import Outcome
+from tests.support.custodian import new_roster
+from tests.support.logs.missed_rosters import (
+    CORRUPT,
+    DECEIVED,
+    five,
+    grown,
+    others,
+    outcome,
+    restart_with,
+    run_both,
+    three,
+)
+from tests.support.logs.roster_decisions import later, withdrawal
 from tests.support.scenes.transitions import (
-    FIVE,
-    Clock,
     add_witness,
     enter_offers,
     knowing_decided,
@@ -19,59 +23,7 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-CORRUPT, DECEIVED = ("ch-1", "is-1"), "no-1"
-
-
-@pytest.fixture
-def three(tmp_path):
-    committee = build_committee(tmp_path, clock=Clock())
-    let_ledger_decide(committee)
-    yield committee
-    committee.close()
-
-
-@pytest.fixture
-def five(tmp_path):
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
-    yield committee
-    committee.close()
-
-
-def others(committee):
-    return [name for name in committee.ids if name != DECEIVED]
-
-
-@pytest.fixture(params=["2 of 4", "2 of 3 with a witness"])
-def grown(three, request):
-    """All five have installed "3 of 5", and no one is corrupt yet. Gives the fork of no-1, and the witnesses' names."""
-    witnesses = (add_witness(three),) if "witness" in request.param else ()
-    keys = [each.name for each in witnesses]
-    next_roster(three, witnesses=witnesses, add=None if witnesses else ("jp-1", "JP"))
-    vouch(three, keys=keys)
-    fork = three.ledger.fork(three.ledger.size)
-    if witnesses:
-        next_roster(three, witnesses=witnesses, add=("jp-1", "JP"))
-    next_roster(three, witnesses=witnesses, add=("se-1", "SE"), rule={"at_least": 3})
-    vouch(three, others(three), keys)
-    return fork, keys
-
-
-def outcome(committee, change, corrupt):
-    """What a caller with the newest roster concludes, if the corrupt custodians repeat the statement of no-1."""
-    digest = name_of(change).digest
-    question = Question("0" * 32, (), (digest,))
-    envelopes = signed_statements(committee, question, [DECEIVED])
-    for name in corrupt:
-        envelopes[name] = Statement.peek(envelopes[DECEIVED]).sign(committee.nodes[name].keystore.identity())
-    return Statements(committee.roster, question, envelopes, {}).confirmation(digest).outcome
-
-
-def run_both(committee, fork, keys):
-    for _ in range(3):
-        later(committee, fork, committee.ledger)
-        vouch(committee, others(committee), keys)
-        vouch(committee, [DECEIVED], CORRUPT, fork)
+__all__ = ["five", "grown", "three"]
 
 
 def test_no_custodian_serves_for_days_without_a_decided_withdrawal(three, grown):
@@ -102,13 +54,6 @@ def test_a_stricter_rule_is_decided_when_the_absent_custodian_is_removed(three, 
     later(three)
     vouch(three, keys=grown[1])
     assert serving(three) >= set(CORRUPT)
-
-
-def restart_with(committee, names, envelope):
-    committee.close()
-    withhold(committee, names, envelope)
-    for name in committee.ids:
-        committee.open(name, shown=False)
 
 
 def test_replaced_keys_deceive_no_caller_with_the_new_roster(five):

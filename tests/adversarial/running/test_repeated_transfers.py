@@ -13,16 +13,14 @@ from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.release.slots import check_slots
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.owners import test_transfers
-from tests.adversarial.running import test_kept_transfers
-from tests.adversarial.running.test_kept_from_a_fork import CUT_OFF, HONEST, LIAR
-from tests.adversarial.running.test_kept_transfers import limit, recover, rejoin
+from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c
+from tests.support.logs.kept_transfers import earlier, limit, recover, rejoin
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes.changes import acceptance, enter
 from tests.support.scenes.transfers import PERIOD
 from tests.support.scenes.transitions import vouch
 
-c, earlier = test_kept_transfers.c, test_kept_transfers.earlier
-template, scene = test_transfers.template, test_transfers.scene
+__all__ = ["c", "earlier", "scene", "template"]
 
 
 def repeat(scene, giver, heir):

@@ -6,9 +6,18 @@ from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.operators.roster import peek_roster
-from tests.adversarial.ledger.test_roster_decisions import later, withdrawal
-from tests.adversarial.running import test_missed_rosters as missed
-from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, others, outcome, restart_with, run_both
+from tests.support.logs.missed_rosters import (
+    CORRUPT,
+    DECEIVED,
+    five,
+    grown,
+    others,
+    outcome,
+    restart_with,
+    run_both,
+    three,
+)
+from tests.support.logs.roster_decisions import later, withdrawal
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import (
@@ -21,7 +30,7 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-three, five, grown = missed.three, missed.five, missed.grown
+__all__ = ["five", "grown", "three"]
 
 
 def readmit(committee, keys):

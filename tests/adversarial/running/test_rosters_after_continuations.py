@@ -4,10 +4,9 @@ import pytest
 
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.operators.roster import peek_roster
-from tests.adversarial.ledger.test_roster_decisions import later, withdrawal
-from tests.adversarial.running import test_missed_rosters as missed
-from tests.adversarial.running.test_missed_rosters import CORRUPT, DECEIVED, others, outcome, restart_with
 from tests.support.custodian import build_committee, new_roster
+from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, five, others, outcome, restart_with, settle, three
+from tests.support.logs.roster_decisions import later, withdrawal
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import let_ledger_decide
@@ -16,9 +15,7 @@ from tests.support.scenes.transitions import (
     Clock,
     add_witness,
     approve,
-    asked,
     continue_log,
-    enter_offers,
     knowing_decided,
     next_roster,
     serving,
@@ -26,20 +23,7 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-three, five = missed.three, missed.five
-
-
-def settle(committee, names=None):
-    """An honest coordinator, and admins that approve."""
-    names, keys = names or committee.ids, [each.name for each in committee.roster.independent]
-    for _ in range(3):
-        vouch(committee, names, keys)
-        for name in names:
-            for kind in ("continuation", "lost-custodian"):
-                if asked(committee.nodes[name], kind):
-                    approve(committee.nodes[name], kind)
-        enter_offers(committee, *names)
-    vouch(committee, names, keys)
+__all__ = ["five", "three"]
 
 
 def continue_whole(committee, **changes):

@@ -1,62 +1,17 @@
 """A running cipher does not go back behind what its own client has verified."""
 
 import asyncio
-import shutil
-from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock
-
-import pytest
 
 from keyquorum.data.small.source import Source
-from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, next_roster, older, scene
-from tests.adversarial.reports.test_false_stored_headers import on_wire
-from tests.adversarial.running.test_running_clients import CUT, FIVE, LIARS
-from tests.support.custodian import build_committee
-from tests.support.scenes.ceremony_scene import open_scene
-from tests.support.scenes.coordinator import Running
+from tests.support.jobs.ciphers import five, hidden_from_one
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import ABOUT, connect, fails, older, scene
 
-__all__ = ["older", "scene"]
-
-
-@pytest.fixture
-async def five(tmp_path, monkeypatch):
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
-    async with open_scene(build_committee(tmp_path / "c", FIVE, {"at_least": 3}), tmp_path / "k") as made:
-        await made.generate()
-        async with connect(made) as client:
-            (await client.data_key("key-1", **ABOUT)).close()
-        await next_roster(made, oldest_release=RELEASE)
-        await made.generate("key-2")
-        yield made
-
-
-async def start(scene, names):
-    for name in names:
-        await scene.up(name)
-    scene.running = await Running.again(scene.running.config, scene.committee)
-    await scene.running.server.sequencer.writable()
-
-
-@asynccontextmanager
-async def hidden_from_one(scene):
-    """One honest custodian misses the block. Then the coordinator and the liars go on with it, on their old disks."""
-    folders = [scene.folder, *map(scene.committee.directory, LIARS)]
-    await scene.stop()
-    for each in folders:
-        shutil.copytree(each, f"{each}.old")
-    await start(scene, set(scene.committee.ids) - {CUT})
-    yield
-    await scene.stop()
-    for each in folders:
-        shutil.rmtree(each)
-        shutil.move(f"{each}.old", each)
-    await start(scene, [CUT, *LIARS])
+__all__ = ["five", "older", "scene"]
 
 
 async def test_no_encryption_under_an_epoch_that_the_client_has_rotated(five):

@@ -19,15 +19,13 @@ from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import description, ledger_copies
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, next_roster, older, scene
-from tests.adversarial.reports.test_false_stored_headers import on_wire
 from tests.support.custodian import build_committee
+from tests.support.jobs.ciphers import CUT, FIVE, LIARS
+from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
 from tests.support.scenes.ceremony_scene import open_scene
 
 __all__ = ["older", "scene"]
-FIVE = [("ch-1", "CH"), ("is-1", "IS"), ("no-1", "NO"), ("ch-2", "CH"), ("is-2", "IS")]
-
-LIARS, CUT = ("no-1", "is-2"), "ch-2"
 
 
 def rows(status):

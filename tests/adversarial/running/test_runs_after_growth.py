@@ -7,25 +7,13 @@ import pytest
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
-from tests.adversarial.custodians.test_old_backups_and_disks import offers
-from tests.adversarial.notices.test_older_notices import restore
-from tests.adversarial.owners.test_counted_runs import run_of
 from tests.support.data_sets import SECRET, sealing_key_of
-from tests.support.scenes.changes import enter, show
+from tests.support.restores.custodians import offers
+from tests.support.restores.older_notices import restore
+from tests.support.rights.runs_after_growth import continued, renewed, run, word
+from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import continue_log, enter_offers, next_roster, vouch
-
-
-def run(scene, grant, header, names):
-    """What these custodians say to one more run."""
-    scene.passes(0)
-    request, outcomes = scene.request(header, grant, scene.job(header, key_id=header.key_id)), set()
-    scene.committee.ledger.append(run_of(request).to_bytes())
-    show(scene.committee)
-    for name in names:
-        scene.node = scene.committee.nodes[name]
-        outcomes.add(scene.outcome(request))
-    return outcomes
 
 
 @pytest.mark.parametrize("honest_words", ["entered", "withheld"])
@@ -55,23 +43,6 @@ def test_an_earlier_quorum_cannot_bring_back_spent_runs(tmp_path, honest_words):
             word = node.changes.word(continued, node.identity.public)
             enter(committee, word.sign(node.identity, committee.roster, 1))
         assert run(scene, grant, rewrapped, [honest]) == {Reason.GRANT}
-
-
-def continued(committee):
-    continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
-    assert not vouch(committee)
-
-
-def renewed(committee):
-    next_roster(committee)
-    assert not vouch(committee)
-
-
-def word(committee, name, date):
-    node = committee.nodes[name]
-    return node.changes.word(node.changes.newest(ROSTER), node.identity.public).sign(
-        node.identity, committee.roster, date
-    )
 
 
 @pytest.mark.parametrize("late_word", ["entered", "lost"])

@@ -9,13 +9,11 @@ import keyquorum.aio
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.server.calls import ledger_copies, release_stream, services
 from keyquorum_protos.v1.coordinator_pb2 import ListKeysResponse
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene
-from tests.adversarial.reports.test_earlier_quorums import stub
-from tests.adversarial.reports.test_false_stored_headers import on_wire
-from tests.adversarial.running.test_gateways_and_files import hold_answers
-from tests.adversarial.running.test_running_ciphers import five, hidden_from_one
-from tests.adversarial.running.test_running_clients import LIARS
 from tests.support.custodian import PASSPHRASE
+from tests.support.jobs.ciphers import LIARS, five, hidden_from_one
+from tests.support.keys.earlier_quorums import on_wire, stub
+from tests.support.keys.held_requests import hold_answers
+from tests.support.keys.live_cluster import ABOUT, connect, older, scene
 
 __all__ = ["five", "older", "scene"]
 

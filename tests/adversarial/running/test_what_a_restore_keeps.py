@@ -1,35 +1,21 @@
 """What a backup and a restore keep of a custodian's configuration, roster and logs."""
 
-import json
-import re
-
 import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import operators_file
-from keyquorum_core.policy.bundle import PolicyBundle
-from keyquorum_custodian.config import CONFIG_NAME, load_config
+from keyquorum_custodian.config import load_config
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.adversarial.custodians import test_old_backups_and_disks as disks
 from tests.support.policies import ALLOW_ALL
+from tests.support.restores import custodians as disks
+from tests.support.restores.custodians import ME, scene
+from tests.support.restores.settings import configure, policy
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, let_ledger_decide, show
-from tests.support.scenes.transitions import DAY, approve, asked, continue_log, enter_offers, serving, successor, vouch
+from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, serving, successor, vouch
 
-scene, ME = disks.scene, disks.ME
-
-
-def configure(committee, name, value):
-    file = committee.directory(ME) / CONFIG_NAME
-    file.write_text(re.sub(rf"(?m)^{name} = .*$", lambda _: f"{name} = {json.dumps(value)}", file.read_text()))
-
-
-def policy(committee, version, files, signer):
-    now, body = committee.clock.now, PolicyBundle.make("custodian", committee.ids, files).body()
-    made = Bulletin("demo", "policy", version, now, now + DAY, body, cluster_id=committee.roster.cluster_id)
-    return sign_bulletin(made, [signer])
+__all__ = ["scene"]
 
 
 @pytest.mark.parametrize("place", ["own.json", "../own.json", "trust/own.json"])

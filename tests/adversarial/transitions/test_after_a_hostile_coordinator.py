@@ -15,11 +15,11 @@ from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tiles import MAX_ENTRY
-from tests.adversarial.ceremonies.test_spared_epochs import settled
-from tests.adversarial.ledger.test_continuations import GRANT, withdrawal
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, scene
-from tests.adversarial.transitions.test_decided_changes_stay import admins_approve_everything, go_on
 from tests.support.client_world import job_folder
+from tests.support.keys.erasures import settled
+from tests.support.keys.live_cluster import ABOUT, connect, older, scene
+from tests.support.logs.continuations import GRANT, withdrawal
+from tests.support.logs.live_continuations import admins_approve_everything, go_on
 from tests.support.scenes.coordinator import Running
 
 __all__ = ["admins_approve_everything", "older", "scene"]

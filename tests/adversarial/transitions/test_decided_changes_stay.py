@@ -1,11 +1,9 @@
 """Promise: no continuation loses a change that a custodian knows to be decided, and an honest one is accepted."""
 
-import asyncio
 import hashlib
 import shutil
 from base64 import b64decode
 from dataclasses import replace
-from functools import partial
 from itertools import permutations
 from json import loads
 from types import SimpleNamespace
@@ -13,13 +11,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.changes import Changes
-from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.restoring import continuing, lost_log
-from keyquorum_coordinator.ledger.restoring.lost_log import Report, enter_lost_changes, in_order
-from keyquorum_coordinator.storage.change_table import ChangeRow
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.ledger.restoring.lost_log import Report, in_order
 from keyquorum_core.changes.owners import ServiceValue, ended
 from keyquorum_core.changes.rules import MAX_CONTENT, leaf_of
 from keyquorum_core.changes.statement import Question
@@ -27,52 +21,17 @@ from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.leaves.types import Change
 from keyquorum_custodian.keystore.database import Vault
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
-from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
-from tests.adversarial.ceremonies.test_spared_epochs import settled
-from tests.adversarial.ledger.test_continuations import GRANT, committee, last, revoke, withdrawal
-from tests.adversarial.promises.test_keys_as_stated import next_roster, older, scene
 from tests.support.custodian import build_committee
+from tests.support.keys.erasures import settled
+from tests.support.keys.live_cluster import next_roster, older, scene
+from tests.support.logs.continuations import GRANT, committee, last, revoke, withdrawal
+from tests.support.logs.live_continuations import admins_approve_everything, continue_honestly, go_on
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
 from tests.support.scenes.transitions import DAY, FIVE, Clock, continue_log, knowing_decided, serving, vouch
 
-__all__ = ["committee", "older", "scene"]
-
-
-@pytest.fixture(autouse=True)
-def admins_approve_everything(monkeypatch):
-    monkeypatch.setattr(Requests, "approved", lambda *_: True)
-
-
-def continue_honestly(committee, *rosters, **changes):
-    """The coordinator's own code fills a new log from the custodians, with an empty database."""
-    continue_log(committee, last(committee.ledger), [], entered=False, **changes)
-    log, database = committee.ledger, Database(make_engine(f"sqlite:///{committee.folder}/db"))
-    ChangeRow.__table__.create(database.engine)
-
-    async def read(node, request, **_):
-        return await LedgerCopiesService.Read(SimpleNamespace(_node=node), request, None)
-
-    async def append(leaf, _request_id):
-        (log.contents[log.size],) = await contents.of([leaf])
-        log.append(leaf)
-
-    links = {
-        name: SimpleNamespace(id=name, connected=True, ledger_copies=SimpleNamespace(Read=partial(read, node)))
-        for name, node in committee.nodes.items()
-    }
-    fanout = SimpleNamespace(
-        roster=committee.roster, quorum=committee.roster.quorum_of(), links=links, ready=AsyncMock()
-    )
-    contents = Contents(database, fanout, committee.clock)
-    sequencer = SimpleNamespace(latest=log.checkpoint(), leaves=AsyncMock(return_value=log._leaves[:1]), append=append)
-    asyncio.run(enter_lost_changes(sequencer, fanout, contents, committee.clock.now))
-    database.close()
-    for each in (*rosters, committee.roster_envelope):
-        log.enter(each)
-    assert not vouch(committee)
-    assert serving(committee) == knowing_decided(committee, committee.roster_envelope) == set(committee.ids)
+__all__ = ["admins_approve_everything", "committee", "older", "scene"]
 
 
 @pytest.mark.parametrize("lie", ["left out", "moved"])
@@ -261,17 +220,6 @@ def test_a_custodian_without_a_memory_neither_serves_a_refused_log_nor_prevents_
     assert knowing_decided(committee, change) == set(committee.ids)
 
 
-async def go_on(scene, before=lambda: None, **how):
-    config = scene.running.config
-    await scene.running.stop()
-    before()
-    jobs = Database(make_engine(config.database_url))
-    made = continuing.continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True, **how)
-    jobs.close()
-    scene.running = SimpleNamespace(config=load_config(config.directory), stop=AsyncMock())
-    await next_roster(scene, log_key=made.keys)
-
-
 async def test_a_coordinator_whose_log_is_refused_continues_from_the_custodians(scene, monkeypatch):
     change, own = withdrawal(scene.committee, ends=(GRANT,)), continuing._changes
     assert await settled(scene, change)
@@ -300,7 +248,7 @@ async def test_a_custodian_cannot_make_a_roster_void_for_good(scene, monkeypatch
     def install(config, *_):  # the same file as at the custodians
         config.path(config.roster).write_bytes(committee.roster_envelope)
 
-    monkeypatch.setattr("tests.adversarial.promises.test_keys_as_stated.write_roster", install)
+    monkeypatch.setattr("tests.support.keys.live_cluster.write_roster", install)
     if lie == "before its predecessor":
         with monkeypatch.context() as patch:
             patch.setattr(Changes, "append", AsyncMock())

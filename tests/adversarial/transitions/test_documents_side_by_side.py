@@ -35,16 +35,16 @@ from keyquorum_custodian.server.calls.subjects import subjects as stated_subject
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse, RevocationsState
 from keyquorum_runtime.rpc.claimed import as_claimed
-from tests.adversarial.ledger import test_documents_in_ledger as documents
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_documents_in_ledger import DAY, Cluster
 from tests.support import board
+from tests.support.boards import founded as hidden
+from tests.support.boards.founded import founded, scene
 from tests.support.ceremonies import refused
+from tests.support.logs.documents import DAY, Cluster, cluster
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import changes, gate
 from tests.support.vendor import inventory_json, reference_json
 
-cluster, founded, scene = documents.cluster, hidden.founded, hidden.scene
+__all__ = ["cluster", "founded", "scene"]
 
 
 # -- a policy and its lists --------------------------------------------------------------------------------------------

@@ -13,14 +13,14 @@ from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from tests.adversarial.coordinator import test_nothing_to_change
-from tests.adversarial.promises import test_epochs_in_the_ledger
-from tests.adversarial.transitions.test_false_statements import stated
 from tests.support.ceremonies import Make
+from tests.support.keys.epochs import five
+from tests.support.logs.lying_answers import stated
+from tests.support.logs.revocations import coordinator
 from tests.support.scenes.changes import ask, enter, owners_change
 
-five = test_epochs_in_the_ledger.five
-coordinator = test_nothing_to_change.coordinator
+__all__ = ["coordinator", "five"]
+
 NOT_KNOWN = "is not known to be in the ledger"
 
 

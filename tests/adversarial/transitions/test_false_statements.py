@@ -9,28 +9,20 @@ import pytest
 from keyquorum.admin.inbox.completion import _asked_admins
 from keyquorum.cluster.changes import Reading
 from keyquorum.cluster.report import Needs, Report
-from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
-from keyquorum_custodian.server.calls.statements import state
-from tests.adversarial.coordinator.test_nothing_to_change import coordinator, revoke_and_lift  # noqa: F401
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, older, printed, scene  # noqa: F401
+from tests.support.keys.live_cluster import ABOUT, connect, older, printed, scene
+from tests.support.logs.lying_answers import stated
+from tests.support.logs.revocations import coordinator, revoke_and_lift
+
+__all__ = ["coordinator", "older", "scene"]
 
 POLICY, SECOND = "1" * 64, "2" * 64
 """The digests of a document, and of the next roster."""
 
 
-def stated(committee, question, edits):
-    """The statements of the custodians in ``edits``, each with these members changed."""
-    envelopes = {}
-    for name, members in edits.items():
-        node = committee.nodes[name]
-        envelopes[name] = replace(state(node, question), **members).sign(node.keystore.identity())
-    return Statements(committee.roster, question, envelopes, {})
-
-
-async def test_a_liar_cannot_stop_clients_while_a_document_waits_for_an_admin(scene, monkeypatch):  # noqa: F811
+async def test_a_liar_cannot_stop_clients_while_a_document_waits_for_an_admin(scene, monkeypatch):
     """It calls that document its roster. The coordinator is honest."""
     liar, *honest = scene.committee.nodes.values()
     for each in honest:
@@ -47,7 +39,7 @@ async def test_a_liar_cannot_stop_clients_while_a_document_waits_for_an_admin(sc
         assert (await client.status()).quorum_reachable
 
 
-def test_a_client_follows_only_rosters_whatever_else_waits(coordinator):  # noqa: F811
+def test_a_client_follows_only_rosters_whatever_else_waits(coordinator):
     def followed(*edits):
         by_name = dict(zip(coordinator.names, edits, strict=False))
         return stated(coordinator.committee, Question("0" * 32), by_name).other_roster()
@@ -61,7 +53,7 @@ def test_a_client_follows_only_rosters_whatever_else_waits(coordinator):  # noqa
 
 
 @pytest.mark.parametrize("lie", [{"time": 0}, {"max_decision_age": 2**40}])
-def test_a_liar_cannot_remove_the_warning_of_a_later_change(coordinator, caplog, lie):  # noqa: F811
+def test_a_liar_cannot_remove_the_warning_of_a_later_change(coordinator, caplog, lie):
     digest, topic = name_of(revoke_and_lift(coordinator)).digest, Topic("revocations")
     liar, behind = coordinator.names
     question = Question("0" * 32, (topic.tag,), (digest,))
@@ -77,7 +69,7 @@ def test_a_warning_cannot_choose_the_command_that_an_admin_is_told_to_run():
     assert list(_asked_admins(Mock(custodians=[liar]))) == [f"The admin of ch-1 runs: {command} --dir DIR"]
 
 
-async def test_free_text_adds_no_rows_to_the_status(scene, monkeypatch):  # noqa: F811
+async def test_free_text_adds_no_rows_to_the_status(scene, monkeypatch):
     """The coordinator copies a custodian's row into a warning, for a time when that custodian is silent."""
     reporter = scene.running.server.status_reporter
     async with connect(scene) as client:

@@ -28,20 +28,25 @@ from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.service import Service, revocation_id
+from keyquorum_core.job.service import revocation_id
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_gpu_worker.agent.standing import require_standing
 from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.claimed import as_claimed
-from tests.adversarial.owners import test_transfers
-from tests.adversarial.owners.test_unwanted_transfers import session_of
+from tests.support.rights.sessions import session_of
+from tests.support.rights.transfers import (
+    adds_grant,
+    alices_service,
+    heirs_change,
+    replace_a_custodian,
+    scene,
+    template,
+)
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change, signed_statements
-from tests.support.scenes.transitions import enter_offers, next_roster, serving, vouch
-from tests.support.vendor import MEASUREMENT
 
-template, scene = test_transfers.template, test_transfers.scene
+__all__ = ["scene", "template"]
+
 
 CIPHER = SimpleNamespace(owner="hospital", key_id="key-1", name="secrets")
 SUBJECT = bytes(32)
@@ -62,19 +67,6 @@ def sign_and_retire(scene, carol):
     ):
         enter(scene.committee, owners_change(scene.committee, scene.bob.identity, value))
     scene.transfer(scene.bob, carol, name="bob")
-
-
-def replace_a_custodian(scene, carol):
-    committee = scene.committee
-    committee.close()
-    committee.directory(committee.ids[-1]).rename(committee.folder / "stopped")
-    next_roster(committee, replace=committee.ids[-1])
-    scene.admit("carol", identity=carol.identity)
-    vouch(committee)
-    enter_offers(committee, *committee.ids)
-    vouch(committee)
-    assert serving(committee) == set(committee.ids)
-    scene.passes(0)
 
 
 def outcome(call):
@@ -154,24 +146,6 @@ def test_a_kept_mark_gives_a_former_heir_no_say(scene, left_out):
     assert (scene.hospital.identity.public in control.earlier("hospital")) is (left_out == "the recovery")
 
 
-def adds_grant(scene, lister, signer):
-    """``lister`` adds a new grant of ``signer`` to the list of the hospital's recoverable data set."""
-    header, to = scene.recoverable, scene.committee.owner.identity.public.fingerprint
-    grant = Grant(header.digest, "alice", gate.START, gate.START + 9999, secrets.token_hex(16), to_identity=to)
-    grant = replace(grant, listed=True, signer=None if signer is scene.hospital else signer.identity.public)
-    value = DataSetValue(owner="hospital", identity=scene.hospital.identity.public, name="scans", digest=header.digest)
-    if before := scene.node.changes.newest(value.topic):
-        value = DataSetValue.of(before.content)
-    value = replace(value, grants=(*value.grants, ListedGrant.of(grant)))
-    enter(scene.committee, heirs_change(scene, lister, value))
-    return grant.sign(signer.identity)
-
-
-def heirs_change(scene, keys, value):
-    signer = None if keys is scene.hospital else keys.identity.public
-    return owners_change(scene.committee, keys.identity, replace(value, signer=signer))
-
-
 @pytest.mark.parametrize("then", ["nothing", "a new custodian", "a continuation"])
 @pytest.mark.parametrize("bob", ["has lost the name", "is robbed"])
 def test_an_heir_lists_nothing_that_a_retired_key_has_signed(scene, bob, then):
@@ -201,20 +175,6 @@ def test_an_heir_lists_nothing_that_a_retired_key_has_signed(scene, bob, then):
         "her own": "ok",
         "service": Reason.NO_QUORUM,
     }
-
-
-def alices_service(scene):
-    """Returns a list with a new service, and a function that asks the gate for its key."""
-    committee, alice = scene.committee, scene.committee.owner
-    named = Service(name="model", machines=({"sev-snp.measurement": MEASUREMENT.hex()},), listed=True)
-    header = scene.sealed(alice, name="service", layout="job", classification="internal")
-    service = gate.signed(committee, options=JobOptions(service=named, egress=("*",), sealed_key=header.encoded))
-
-    def runs():
-        return scene.outcome(committee.worker_request(scene.evidence, service, scene.signing, egress=("*",)))
-
-    entry = ListedService(revocation_id(peek_request(service).binding().subject), gate.START + 9999)
-    return ServiceValue(owner="alice", identity=alice.identity.public, name="model", services=(entry,)), runs
 
 
 def test_a_thief_of_the_heirs_key_brings_back_no_withdrawn_service(scene):

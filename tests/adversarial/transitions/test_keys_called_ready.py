@@ -10,29 +10,24 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import description
-from tests.adversarial.promises.test_keys_as_stated import (  # noqa: F401
-    ABOUT,
-    awaited_keys,
-    connect,
-    next_roster,
-    older,
-    scene,
-)
+from tests.support.keys.live_cluster import ABOUT, awaited_keys, connect, next_roster, older, scene
+
+__all__ = ["older", "scene"]
 
 
-async def awaited(scene):  # noqa: F811
+async def awaited(scene):
     async with connect(scene) as client:
         return await awaited_keys(scene, dataclasses.replace(await client.status(), roster_pinned=True))
 
 
-async def takes_no_work(scene):  # noqa: F811
+async def takes_no_work(scene):
     async with connect(scene) as client:
         with pytest.raises(KeyquorumError):
             await client.data_key("key-1", **ABOUT)
 
 
 @pytest.mark.parametrize("lie", ["hidden", "retired"])
-async def test_a_key_that_only_a_liar_still_holds(scene, monkeypatch, lie):  # noqa: F811
+async def test_a_key_that_only_a_liar_still_holds(scene, monkeypatch, lie):
     """The two honest custodians list what new ones do: the ledger has the epoch, and they lack it."""
     honest_list = description._epoch_list
 
@@ -56,14 +51,14 @@ async def test_a_key_that_only_a_liar_still_holds(scene, monkeypatch, lie):  # n
     assert "key-1" in await awaited(scene)
 
 
-async def test_a_key_whose_import_is_withheld(older, monkeypatch):  # noqa: F811
+async def test_a_key_whose_import_is_withheld(older, monkeypatch):
     monkeypatch.setattr(type(older.running.server.changes), "take_offers", AsyncMock())
     await next_roster(older, oldest_release=RELEASE)
     await takes_no_work(older)
     assert "key-1" in await awaited(older)
 
 
-async def test_a_key_that_was_ended_on_purpose_is_not_awaited(scene):  # noqa: F811
+async def test_a_key_that_was_ended_on_purpose_is_not_awaited(scene):
     await scene.run(await scene.plan(Kind.ROTATE, "key-1"))
     assert await awaited(scene) == ""
     destroying = asyncio.create_task(scene.run(await scene.plan(Kind.DESTROY, "key-1", 2)))

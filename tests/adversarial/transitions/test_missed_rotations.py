@@ -6,14 +6,14 @@ from unittest.mock import patch
 import pytest
 
 from keyquorum_custodian.release.job_starts import START_GRACE
-from tests.adversarial.ledger.test_continuations import last
-from tests.adversarial.promises import test_epochs_in_the_ledger
-from tests.adversarial.promises.test_retired_epochs import DAY, Job, served, stop
 from tests.support.ceremonies import Make
+from tests.support.keys.epochs import five
+from tests.support.keys.retired_epochs import DAY, Job, served, stop
+from tests.support.logs.continuations import last
 from tests.support.scenes.changes import enter, show
 from tests.support.scenes.transitions import approve, continue_log, vouch, withhold_decisions
 
-five = test_epochs_in_the_ledger.five
+__all__ = ["five"]
 
 
 @pytest.mark.parametrize("reads_it", [False, True])

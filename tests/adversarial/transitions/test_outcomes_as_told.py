@@ -19,11 +19,13 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
-from tests.adversarial.coordinator import test_nothing_to_change
+from tests.support.logs import revocations as test_nothing_to_change
+from tests.support.logs.revocations import coordinator
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.gate import START
 
-coordinator = test_nothing_to_change.coordinator
+__all__ = ["coordinator"]
+
 OLD, FIRST, SECOND = (each * 32 for each in "123")
 CAVEAT = "does not cover a change that was decided after"
 

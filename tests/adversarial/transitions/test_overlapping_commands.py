@@ -17,24 +17,12 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.promises import test_keys_as_stated
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect
 from tests.explore.owners import cluster as model
+from tests.support.keys.held_requests import delay
+from tests.support.keys.live_cluster import ABOUT, connect, older, scene
 from tests.support.vendors.vendor_services import appoint
 
-older, scene = test_keys_as_stated.older, test_keys_as_stated.scene
-
-
-def delay(monkeypatch, of, method, meanwhile):
-    """The next call of this method gets its first answer only after ``meanwhile``."""
-    honest = getattr(of, method)
-
-    async def delayed(*given, **how):
-        monkeypatch.setattr(of, method, honest)
-        await meanwhile()
-        return await honest(*given, **how)
-
-    monkeypatch.setattr(of, method, delayed)
+__all__ = ["older", "scene"]
 
 
 @pytest.mark.parametrize("delayed", ["secret oldest", "secret oldest, over a rotation", "secret release"])

@@ -14,11 +14,11 @@ from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_custodian.trust.bulletins import Source
 from keyquorum_protos.v1.custodian_pb2 import GetCertificateResponse
-from tests.adversarial.coordinator.test_void_and_moved_changes import successor
-from tests.adversarial.ledger.test_documents_in_ledger import cluster
-from tests.adversarial.ledger.test_hidden_changes import founded, key_of, scene
-from tests.adversarial.promises.test_epochs_in_the_ledger import five
+from tests.support.boards.founded import founded, key_of, scene
+from tests.support.boards.misleading_documents import successor
 from tests.support.ceremonies import Make, Rebuild
+from tests.support.keys.epochs import five
+from tests.support.logs.documents import cluster
 from tests.support.scenes.changes import enter
 
 __all__ = ["cluster", "five", "founded", "scene"]

@@ -1,20 +1,13 @@
 """A liar's report for a new log cannot fill the coordinator's disk, and no true change is lost to the quota."""
 
-import hashlib
-from functools import partial
-from types import SimpleNamespace
-from unittest.mock import AsyncMock
-
 import pytest
 from sqlalchemy import func, select
 
 from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_core.errors import RefusedError
-from keyquorum_core.leaves.types import Change
-from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
-from tests.adversarial.ledger.test_lying_offers import QUOTA, scene
+from tests.support.logs.large_contents import enter, leaves_of
+from tests.support.logs.lying_offers import QUOTA, scene
 from tests.support.scenes.transitions import DAY, Clock
 
 __all__ = ["scene"]
@@ -23,28 +16,6 @@ LARGE = [bytes([number]) * (QUOTA // 10) for number in range(15)]
 TINY = [bytes([number]) for number in range(40)]
 REPEATED = [b"?"] * 40
 each_flood = pytest.mark.parametrize("flood", [LARGE, TINY, REPEATED], ids=["large", "tiny", "repeated"])
-
-
-def leaves_of(contents):
-    digests = (hashlib.sha256(each).hexdigest() for each in contents)
-    return [Change(kind="any", topic_sha256="0" * 64, content_sha256=each, time=1).to_bytes() for each in digests]
-
-
-async def read(contents, request, **_):
-    by_digest = {hashlib.sha256(each).hexdigest(): each for each in contents}
-    page = leaves_of(contents)[request.first :][:7]
-    return ReadResponse(content=by_digest.get(request.content, b""), leaves=page, decided=len(contents))
-
-
-async def enter(scene, *reports):
-    """The three custodians report these contents."""
-    scene.fanout.ready = AsyncMock()
-    scene.fanout.links = {
-        name: SimpleNamespace(id=name, connected=True, ledger_copies=SimpleNamespace(Read=partial(read, contents)))
-        for name, contents in zip(scene.committee.ids, reports, strict=True)
-    }
-    sequencer = AsyncMock(append=scene.append, **{"leaves.return_value": [b'"type":"continuation"']})
-    await enter_lost_changes(sequencer, scene.fanout, scene.contents, scene.clock())
 
 
 @each_flood

@@ -9,21 +9,16 @@ from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from tests.adversarial.custodians.test_old_backups_and_disks import ME, copy_disk, offers, reset_disk, restore
-from tests.adversarial.owners import test_counted_runs, test_delegates, test_transfers
+from tests.support.restores.custodians import ME, copy_disk, reset_disk
+from tests.support.restores.settings import backed_up
+from tests.support.rights import counted_runs as test_counted_runs
+from tests.support.rights.teams import own as team
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change, show
-from tests.support.scenes.restoring import back_up
 from tests.support.scenes.transfers import PERIOD
 
-template, scene, team = test_transfers.template, test_transfers.scene, test_delegates.own
-
-
-def backed_up(scene):
-    """Returns the call that restores the custodian to its present state."""
-    enter(scene.committee, *offers(scene.committee))
-    backup = back_up(scene.committee, ME)
-    return lambda: restore(scene, backup)
+__all__ = ["scene", "team", "template"]
 
 
 @pytest.fixture(params=["backup", "disk"])

@@ -13,21 +13,12 @@ from keyquorum.data.store import Store
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from tests.adversarial.owners import test_transfers
-from tests.adversarial.owners.test_unwanted_transfers import session_of
-from tests.adversarial.transitions.test_former_heirs import adds_grant, alices_service, replace_a_custodian
-from tests.adversarial.transitions.test_rights_after_a_restore import backed_up
+from tests.support.restores.settings import backed_up
+from tests.support.rights.sessions import by_name, listing_of, pushes, session_of
+from tests.support.rights.transfers import adds_grant, alices_service, replace_a_custodian, scene, template
 from tests.support.scenes.changes import enter, owners_change
 
-template, scene = test_transfers.template, test_transfers.scene
-
-
-def listing_of(scene, keys):
-    return asyncio.run(ServiceListing.of(session_of(scene, keys, scene.header)))
-
-
-def pushes(scene, keys, name):
-    asyncio.run(listing_of(scene, keys).name(scene.sealed(keys, name=name)))
+__all__ = ["scene", "template"]
 
 
 @pytest.mark.parametrize("to_bob", [False, True])
@@ -94,15 +85,6 @@ def test_grants_go_on_beside_the_heirs_own_data_and_after_a_push_of_the_same_dat
     scene.transfer(heir=heir, by_operators=True)
     asyncio.run(listing_of(scene, replace(heir, name="hospital")).name(scene.recoverable))
     assert scene.uses(grant, scene.recoverable) == "ok"
-
-
-def by_name(scene, keys, sent):
-    """What a client says if the coordinator sends this data set for its name."""
-    try:
-        asyncio.run(Store(session_of(scene, keys, sent)).meant("scans"))
-    except RefusedError as error:
-        return error.reason
-    return "ok"
 
 
 @pytest.mark.parametrize("to_bob", [False, True])

@@ -9,15 +9,14 @@ import pytest
 from keyquorum.data.listing import revocation_report
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.errors import Reason
-from tests.adversarial.owners import test_transfers
-from tests.adversarial.owners.test_unwanted_transfers import session_of
-from tests.adversarial.transitions.test_former_heirs import alices_service
-from tests.adversarial.transitions.test_rights_after_a_restore import backed_up
 from tests.support.ceremonies import Make
+from tests.support.restores.settings import backed_up
+from tests.support.rights.sessions import session_of
+from tests.support.rights.transfers import alices_service, scene, template
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change
 
-template, scene = test_transfers.template, test_transfers.scene
+__all__ = ["scene", "template"]
 
 
 @pytest.mark.parametrize("command", ["revoke", "update"])

@@ -1,15 +1,12 @@
 """Real clients push and remove data sets: in commands that overlap, and as the heir of several names."""
 
-import asyncio
 import re
-import secrets
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
-import keyquorum
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.progress import silent
 from keyquorum.data import store
@@ -20,27 +17,18 @@ from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_runtime.rpc.claimed import to_verify
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails
-from tests.adversarial.transitions.test_overlapping_commands import delay
-from tests.integration.worker import test_inherited_services
-from tests.support.custodian import PASSPHRASE
+from tests.support.keys.held_requests import delay
+from tests.support.keys.live_cluster import connect, fails, older
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import sealed
 from tests.support.scenes.changes import owners_change
 
-older, owners = test_inherited_services.older, test_inherited_services.owners
+__all__ = ["older", "owners"]
 
 
 @pytest.fixture(autouse=True)
 def _transfers_count_at_once(monkeypatch):
     monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
-
-
-async def sealed(owners, client):
-    folder = owners.committee.folder
-    source, out = folder / "source", folder / secrets.token_hex(8)
-    source.write_text("scans")
-    keys = {"to": await client.key_export("key-1"), "identity": folder / "alice.key.json", "passphrase": PASSPHRASE}
-    await asyncio.to_thread(keyquorum.seal, source, out, name="scans", **keys, **ABOUT)
-    return out
 
 
 async def kept_epochs(owners):

@@ -16,10 +16,10 @@ from keyquorum_core.ledger.merkle import MAX_SIZE, node_hash
 from keyquorum_core.ledger.proofs import consistency_proof, tree_root
 from keyquorum_core.ledger.tiles import MAX_ENTRY, TILE_WIDTH, EntryBundle
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
-from tests.adversarial.ceremonies.test_spared_epochs import settled
-from tests.adversarial.ledger.test_continuations import GRANT, committee, withdrawal
-from tests.adversarial.promises.test_keys_as_stated import older, scene
-from tests.adversarial.transitions.test_decided_changes_stay import admins_approve_everything, continue_honestly, go_on
+from tests.support.keys.erasures import settled
+from tests.support.keys.live_cluster import older, scene
+from tests.support.logs.continuations import GRANT, committee, withdrawal
+from tests.support.logs.live_continuations import admins_approve_everything, continue_honestly, go_on
 from tests.support.scenes.restoring import back_up
 from tests.support.scenes.transitions import knowing_decided, serving, vouch
 

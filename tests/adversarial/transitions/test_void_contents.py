@@ -17,9 +17,9 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
-from tests.adversarial.ceremonies.test_spared_epochs import settled
-from tests.adversarial.ledger.test_lying_offers import scene as lying
-from tests.adversarial.promises.test_keys_as_stated import connect, older, scene
+from tests.support.keys.erasures import settled
+from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.logs.lying_offers import scene as lying
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["lying", "older", "scene"]

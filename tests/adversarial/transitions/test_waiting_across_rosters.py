@@ -24,11 +24,12 @@ from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.trust.roster_files import install, read_next
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
-from tests.adversarial.custodians.test_notices_read_again import SLOTS, keeping, tell, waited
-from tests.adversarial.ledger import test_documents_in_ledger as documents
-from tests.adversarial.promises import test_epochs_in_the_ledger as epochs
 from tests.support.ceremonies import Destroy, Make, Rebuild, refused
 from tests.support.custodian import new_roster
+from tests.support.keys import epochs
+from tests.support.keys.epochs import committee, five
+from tests.support.keys.notices import SLOTS, keeping, tell, waited
+from tests.support.logs.documents import cluster
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import (
@@ -47,7 +48,7 @@ from tests.support.scenes.transitions import (
 )
 from tests.support.vendors.vendor_services import appoint
 
-cluster, committee, five = documents.cluster, epochs.committee, epochs.five
+__all__ = ["cluster", "committee", "five"]
 
 
 def test_words_that_become_a_quorum_under_a_new_rule_end_the_period(tmp_path):

@@ -9,13 +9,13 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_local.cluster import Cluster
-from tests.integration.custodian import test_token_seeds as seeds
 from tests.support import forked
 from tests.support.cluster import Running, eventually, lay_out, sign_again
+from tests.support.keys.tokens import ME, token
 from tests.support.processes.aging import THREE, Aging
 from tests.support.processes.two_coordinators import two_coordinators
 
-token, ME = seeds.token, seeds.ME
+__all__ = ["token"]
 
 
 class Pair:

@@ -11,11 +11,11 @@ from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.outputs import collect_outputs
 from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from tests.e2e.data.test_clean_room import START, room, running  # noqa: F401
 from tests.support.ceremonies import refused
+from tests.support.rights.clean_room import START, room, running
 from tests.support.software import write
 
-# ruff: noqa: F811
+__all__ = ["room", "running"]
 
 
 @pytest.fixture

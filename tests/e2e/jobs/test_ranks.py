@@ -18,24 +18,13 @@ from tests.support import forked
 from tests.support.ceremonies import refused
 from tests.support.cluster import deciding, eventually, operator_of
 from tests.support.custodian import PASSPHRASE
+from tests.support.jobs.ranks import HEAD, KEY, client, command, lines, second, submit
 from tests.support.processes.ledger_of_ranks import evidence_of_ranks
-from tests.support.processes.scheduling import idle, other_worker
+from tests.support.processes.scheduling import idle
 from tests.support.processes.two_owners import add_hospital
 
-KEY = "ranks"
-HEAD = """import os, socket, sys, time
-from pathlib import Path
-RANK, OUT = int(os.environ["KEYQUORUM_RANK"]), Path(os.environ["KEYQUORUM_OUTPUT"])
+__all__ = ["client", "second"]
 
-def exchange(text):
-    if RANK == 0:
-        link = socket.create_server(("", 7000)).accept()[0]
-    else:
-        while (link := socket.socket()).connect_ex((os.environ["MASTER_ADDR"], 7000)):
-            time.sleep(0.05)
-    link.sendall(text.encode())
-    return link.recv(100).decode()
-"""
 RESUMING = """
 state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "state")
 before = state.read_text() if state.exists() else "nothing"
@@ -50,42 +39,6 @@ if before == "nothing":
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="make soak runs it")
 
 
-@pytest.fixture(scope="module")
-def second(running, tmp_path_factory):
-    with running.connect() as client:
-        client.key_create(KEY, policy=keyquorum.KeyPolicy(lease_seconds=60, reattest_seconds=6))
-    with other_worker(running, tmp_path_factory.mktemp("second")) as worker:
-        if "nodes" not in worker_features(running):
-            pytest.skip("this machine cannot make a job's private network")
-        yield worker
-
-
-def worker_features(running):
-    with running.connect() as client:
-        eventually(lambda: any(each.name == "gpu-2" for each in client.workers()), "the second worker waits")
-        return next(each.features for each in client.workers() if each.name == "gpu-2")
-
-
-@pytest.fixture
-def client(running, second):
-    with running.connect() as connected:
-        yield connected
-
-
-def submit(running, client, folder, script, key=KEY, **options):
-    (folder / "main.py").write_text(HEAD + script)
-    return client.submit(folder, key=key, regions=running.region, nodes=2, **options)
-
-
-def lines(client, job, count):
-    """Wait for the first lines of the live log."""
-    found = b""
-    with closing(client.logs(job, follow=True, timeout=90)) as parts:
-        while found.count(b"\n") < count:
-            found += next(parts)
-    return sorted(found.splitlines())
-
-
 def has_both_steps(running, job):
     """A first checkpoint can be from the moment at which only one rank had written. Its parts differ in size."""
     with closing(sqlite3.connect(running.layout.coordinator / "coordinator.db", timeout=30)) as database:
@@ -93,14 +46,6 @@ def has_both_steps(running, job):
         sizes = dict(database.execute(query, [job.id]))
     newest = next((kind for kind in sizes if kind in ("ckpt-a", "ckpt-b")), None)
     return newest is not None and sizes[newest] == sizes.get(f"{newest}1")
-
-
-def command(running, capsys, *arguments):
-    layout = running.layout
-    assert (
-        run([*map(str, arguments), f"--profile={layout.profile}", f"--passphrase-file={layout.owner_passphrase}"]) == 0
-    )
-    return capsys.readouterr().out
 
 
 def test_the_ranks_talk_and_the_result_has_the_output_log_and_evidence_of_each(running, client, job, capsys):

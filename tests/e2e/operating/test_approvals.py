@@ -14,29 +14,12 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_local.cluster import Cluster
-from tests.support import forked
-from tests.support.cluster import KEY, Running, deciding, eventually, lay_out, operator_of
-from tests.support.custodian import PASSPHRASE, THREE
+from tests.support.boards.processes import derive, guarded
+from tests.support.cluster import KEY, eventually
+from tests.support.custodian import PASSPHRASE
 from tests.support.processes.console import browsing, check_looks, console_of, expect, needs_chromium
-from tests.support.processes.two_owners import add_hospital
 
-RULE = """@id("four-eyes") forbid (principal, action == Action::"release", resource)
-unless { context.approvals.by.containsAny(["alice", "hospital"]) };
-"""
-
-
-@pytest.fixture(scope="module")
-def guarded(tmp_path_factory):
-    """alice's releases need the hospital's approval."""
-    layout = lay_out(tmp_path_factory.mktemp("approvals") / "cluster", custodians=THREE, quorum={"at_least": 2})
-    approver = add_hospital(layout)
-    with Cluster(layout, spawn=forked.Popen) as cluster:
-        running = Running(layout, cluster)
-        with running.connect() as alice:
-            alice.key_create(KEY)
-        with deciding(running, operator_of(running), RULE, *(name for name, _ in THREE)):
-            yield running, approver
+__all__ = ["guarded"]
 
 
 @pytest.fixture
@@ -50,10 +33,6 @@ def people(guarded):
         ThreadPoolExecutor(1) as pool,
     ):
         yield alice, asking, hospital, pool
-
-
-def derive(client, classification="research"):
-    return client.derive_key("tokenize", "patients", key=KEY, classification=classification)
 
 
 def refused(call, *arguments, **options):

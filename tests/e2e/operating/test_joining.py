@@ -4,13 +4,10 @@ import asyncio
 import json
 import os
 import re
-import secrets
 import signal
-import sys
 import time
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -21,30 +18,14 @@ from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.operator.client import decide, fetch_approvals
-from scripts.rehearse_install import MAX_COMMANDS, Party, Rehearsal, read_steps
+from scripts.rehearse_install import read_steps
 from tests.support.agents import describe
+from tests.support.boards.processes import cluster, opened, until
+
+__all__ = ["cluster"]
 
 pytestmark = pytest.mark.timeout(900)
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    names = [*read_steps(), "jp-1", "is-2", "ueli"]
-    parties = {name: Party(tmp_path_factory.mktemp(name), Path(sys.executable).parent) for name in names}
-    rehearsal = Rehearsal(parties, f"127.{1 + secrets.randbelow(250)}.{secrets.randbelow(250)}.")
-    try:
-        assert rehearsal.play() <= MAX_COMMANDS
-        yield rehearsal
-    finally:
-        rehearsal.close()
-        for party in parties.values():
-            (party.home / "screen.txt").write_text(party.screen)
-
-
-def opened(cluster, name, how=keyquorum.connect):
-    party = cluster.parties[name]
-    return how(party.home / ".config/keyquorum/profile.toml", passphrase=party.passphrase)
 
 
 def words(cluster):
@@ -71,13 +52,6 @@ def run_job(cluster, key):
 
 def folder(cluster, name):
     return cluster.parties[name].home / name
-
-
-def until(condition):
-    deadline = time.monotonic() + 180
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
 
 
 def test_an_order_runs_when_the_second_operator_has_signed(cluster):

@@ -15,10 +15,11 @@ from keyquorum_coordinator.jobs.revocations import MAX_RELAYED
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.leaves.types import Revocation, parse_leaf
-from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee
-from tests.support.fakes.fake_custodian import CLUSTER, FakeCommittee
+from tests.support.fakes.fake_custodian import FakeCommittee
+from tests.support.jobs.revocations import accept, entry, signed
 from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, claim, refusal, run_job
 from tests.support.scenes.ledger_log import all_leaves
 from tests.support.vendor import MEASUREMENT, development_chip
@@ -34,35 +35,6 @@ async def running(tmp_path: Path) -> AsyncIterator[Running]:
     yield made
     await made.stop()
     await committee.stop()
-
-
-def entry(target: str, subject: str, reason: str = "stolen") -> dict[str, object]:
-    return {"target": target, "subject": subject, "reason": reason, "at": int(time.time())}
-
-
-def signed(
-    running: Running,
-    version: int,
-    *revoked: dict[str, object],
-    lifted: tuple[dict[str, object], ...] = (),
-    signer: Identity | None = None,
-    **changes: Any,
-) -> bytes:
-    now = int(time.time())
-    members: dict[str, Any] = {
-        "cluster": CLUSTER,
-        "kind": "revocations",
-        "version": version,
-        "issued_at": now - 5,
-        "expires_at": now + 3600,
-        "body": {"revoked": list(revoked), "lifted": list(lifted)},
-    }
-    assert isinstance(running.committee, FakeCommittee)
-    return sign_bulletin(Bulletin(**(members | changes)), [signer or running.committee.operator])
-
-
-async def accept(operator: Caller, document: bytes) -> pb.RevocationsState:
-    return await operator.revocations.Accept(pb.AcceptRevocationsRequest(document=document))
 
 
 async def leaves(running: Running) -> list[Revocation]:

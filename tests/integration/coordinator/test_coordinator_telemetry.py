@@ -6,8 +6,6 @@ reads it and detects any tampering (see tests/adversarial for a coordinator that
 
 from __future__ import annotations
 
-import hashlib
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -16,17 +14,16 @@ import grpc.aio
 import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job.telemetry import NO_BATCH, Batch, Record, seal_records, sign_batch, worker_digest
+from keyquorum_core.job.telemetry import worker_digest
 from keyquorum_core.leaves.types import Telemetry as TelemetryLeaf
 from keyquorum_core.leaves.types import parse_leaf
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from tests.support.fakes.fake_ceremonies import start_committee
-from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, claim, run_job
+from tests.support.jobs.artifacts import Teller
+from tests.support.scenes.coordinator import Owner, Running, run_job
 from tests.support.scenes.ledger_log import all_leaves
-
-KEY = b"\x07" * 32
 
 
 @pytest.fixture
@@ -36,51 +33,6 @@ async def running(tmp_path: Path) -> AsyncIterator[Running]:
     yield made
     await made.stop()
     await committee.stop()
-
-
-class Teller:
-    """A worker that has a job's key, and its chain."""
-
-    def __init__(self, running: Running, name: str = "w1") -> None:
-        self.running = running
-        self.caller: Caller = running.caller("worker", name)
-        self.worker = Worker()
-        self.job = ""
-        self.made: list[pb.TelemetryRequest] = []
-
-    async def get_key(self, job: str) -> None:
-        self.job = job
-        await claim(self.caller, job)
-        statements = (await self.caller.workers.GetChallenge(pb.GetChallengeRequest())).window_statements
-        await self.caller.release(job, self.worker.evidence(statements))
-
-    def batch(self, *, last: bool = False, **changes: Any) -> pb.TelemetryRequest:
-        """The next one."""
-        now, sequence = int(time.time()), len(self.made)
-        maker = self.worker.identity.public.to_bytes()
-        content = seal_records(KEY, [Record(now, "usage", {"seconds": sequence})], self.job, maker, sequence)
-        members: dict[str, Any] = {
-            "job_id": self.job,
-            "worker": worker_digest(self.worker.identity.public),
-            "sequence": sequence,
-            "previous_sha256": hashlib.sha256(self.made[-1].statement).hexdigest() if self.made else NO_BATCH,
-            "first_at": now,
-            "last_at": now,
-            "records": 1,
-            "content_sha256": hashlib.sha256(content).hexdigest(),
-            "content_size": len(content),
-            "last": last,
-        }
-        statement = sign_batch(Batch(**{**members, **changes}), self.worker.identity)
-        self.made.append(pb.TelemetryRequest(job_id=self.job, statement=statement, content=content))
-        return self.made[-1]
-
-    async def tell(self, request: pb.TelemetryRequest) -> Reason | None:
-        try:
-            await self.caller.workers.Telemetry(request)
-        except grpc.aio.AioRpcError as error:
-            return from_rpc_error(error, "coordinator").reason
-        return None
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import secrets
 import time
 
 import pytest
@@ -18,6 +17,7 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import Card
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
+from tests.support.jobs.releases import ask, proceeds, ready
 from tests.support.scenes.coordinator import Running, refusal
 
 
@@ -30,25 +30,6 @@ async def running(tmp_path, committee, monkeypatch):
     monkeypatch.setattr(running.server.job_requests, "require_releasable", lambda envelope: asyncio.sleep(0))
     yield running
     await running.stop()
-
-
-async def ready(owner, caller, nodes, priority=0):
-    job, manifest = owner.manifest(options=JobOptions(nodes=nodes))
-    await caller.jobs.Submit(pb.SubmitRequest(manifest=manifest, priority=priority))
-    await caller.upload(job, "bundle", b"x")
-    await caller.jobs.Commit(pb.CommitRequest(job_id=job, opening=owner.opening(job, b"x")))
-    return job
-
-
-async def ask(worker, wait=60, job="", features=("nodes",)):
-    machine = pb.Machine(evidence_types=["sev-snp"], features=features, instance=secrets.token_hex(8))
-    got = (await worker.workers.Claim(pb.ClaimRequest(job_id=job, machine=machine, wait_seconds=wait))).job
-    assert await proceeds(worker, got, "attesting")
-    return got
-
-
-async def proceeds(worker, job, state="running"):
-    return (await worker.workers.Report(pb.ReportRequest(job_id=job.job_id, state=state, seat=job.seat))).proceed
 
 
 def workers(running, count, first=0):

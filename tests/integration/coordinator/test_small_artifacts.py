@@ -16,31 +16,9 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.integration.coordinator.test_coordinator_telemetry import Teller
 from tests.support.fakes.fake_ceremonies import start_committee
-from tests.support.scenes.coordinator import Owner, Running, claim, make_folder, refusal, run_job, submit
-
-OUTPUT = {"result": b"the result", "log": b"the log"}
-
-
-class Scene:
-    def __init__(self, coordinator):
-        self.running, self.owner, self.alice = coordinator, Owner(), coordinator.caller("owner", "alice")
-        self.teller = Teller(coordinator)
-        self.job = ""
-
-    async def until_the_end(self):
-        self.job = self.job or await run_job(self.owner, self.alice)
-        await self.teller.get_key(self.job)
-        statement = self.teller.worker.statement(self.job, **OUTPUT)
-        batch = self.teller.batch(last=True)
-        return pb.CompleteRequest(job_id=self.job, statement=statement, artifacts=OUTPUT, telemetry=batch)
-
-    def objects(self, kind):
-        return self.running.server.artifacts.objects.paths(f"jobs/{self.job}/{kind}")
-
-    async def batches(self):
-        return [each async for each in self.alice.jobs.GetTelemetry(pb.GetTelemetryRequest(job_id=self.job))]
+from tests.support.jobs.artifacts import OUTPUT, Scene, commit_while_a_worker_waits
+from tests.support.scenes.coordinator import Running, claim, make_folder, refusal, submit
 
 
 @pytest.fixture
@@ -199,21 +177,6 @@ async def test_a_job_is_handed_in_with_the_call_that_opens_it(scene):
     submitted, _ = await scene.running.server.sequencer.find(request_id(JobSubmitted.TYPE, job))
     assert submitted < TlogProof.parse(events[0].leaf_proof).index
     assert (await scene.alice.jobs.Get(pb.GetJobRequest(job_id=job))).priority == 7
-
-
-async def commit_while_a_worker_waits(scene, before=lambda session: None):
-    """Returns the worker's call."""
-    server = scene.running.server
-    dispatcher, job = server.job_requests.dispatcher, await submit(scene.alice, scene.owner)
-    waiting = asyncio.ensure_future(claim(scene.teller.caller, wait=60))
-    async with asyncio.timeout(60):
-        while not dispatcher._spare:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-    await server.database.write(before)
-    request = pb.CommitRequest(job_id=job, opening=scene.owner.opening(job, b"bundle"), bundle=b"bundle")
-    assert (await scene.alice.jobs.Commit(request)).state == "ready"
-    scene.job = job
-    return waiting
 
 
 async def test_a_waiting_worker_gets_the_job_with_its_commit(scene, monkeypatch):

@@ -24,10 +24,7 @@ from keyquorum.data.store import Store
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects
-from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.body import BLOCK_BYTES, body_digest
-from keyquorum_core.datasets.header import Description, make_header
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.coordinator.block_cache import BlockCache
 from keyquorum_gpu_worker.coordinator.data_download import cache_of, read_body
@@ -42,20 +39,8 @@ from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.retry import Backoff
 from tests.support.outside import s3
-from tests.support.scenes.coordinator import CLUSTER, Running, claim, refusal, run_job
-
-BLOCKS = [os.urandom(BLOCK_BYTES), os.urandom(1000)]
-DIGESTS = [hashlib.sha256(each).digest() for each in BLOCKS]
-ALICE = Identity.generate()
-
-
-def header_of(key="shelf", epoch=2, signer=ALICE, **changes):
-    about = {"name": "cohort", "body_size": BLOCK_BYTES + 1000, "body_sha256": body_digest(DIGESTS)} | changes
-    to = SimpleNamespace(key_id=key, epoch=epoch, publics=[RecipientKey.generate().public])
-    return make_header(
-        Description(CLUSTER, "alice", signer.public, classification="research", **about), bytes(32), to, signer
-    )
-
+from tests.support.rights.uploads import ALICE, BLOCKS, DIGESTS, header_of
+from tests.support.scenes.coordinator import Running, claim, refusal, run_job
 
 HEADER = header_of()
 NAME = pb.DataSetName(name=HEADER.digest)

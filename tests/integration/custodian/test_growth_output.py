@@ -12,8 +12,9 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.outlook.ends import INVENTORY, REFERENCE_VALUES
 from keyquorum_protos.v1 import data_notices_pb2 as pb
-from tests.adversarial.notices.test_reads_in_a_fork import fork, own, witnessed
 from tests.support.ceremonies import refused
+from tests.support.logs.reads_in_a_fork import fork, witnessed
+from tests.support.rights.teams import own
 
 __all__ = ["own"]
 APART = f"alice ({'a' * 64})"

@@ -16,22 +16,14 @@ from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_custodian.node import Node
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.support.ceremonies import approve, order
 from tests.support.custodian import build_committee
+from tests.support.restores.data import _destroy
 from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene
 from tests.support.scenes.coordinator import Running, write_roster
 from tests.support.scenes.restoring import approve as approve_restore
 from tests.support.scenes.restoring import back_up, wreck_and_restore
 
 ME = "ch-1"
-
-
-async def _destroy(scene: CeremonyScene, epoch: int) -> list[pb.CeremonyEvent]:
-    """Each custodian's admin has approved when the coordinator asks."""
-    plan = await scene.plan(Kind.DESTROY, epoch=epoch)
-    for name in scene.committee.ids:
-        approve(scene.committee, name, order(scene.committee, plan))
-    return await scene.run(plan)
 
 
 async def _restore(scene: CeremonyScene, backup: bytes, *, without: str = "") -> Node:

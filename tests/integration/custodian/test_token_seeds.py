@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from keyquorum.data.key_requests import make_request
 from keyquorum.data.sealed.sealing import describe
-from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.release.protocol import Leaf, open_share, share_info
@@ -26,60 +23,17 @@ from keyquorum_custodian.keystore.store import Keystore, open_keystore
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.server.calls.release_stream import Answering
 from tests.support.ceremonies import Destroy, Make, Rebuild, derived, leave_behind
-from tests.support.custodian import PASSPHRASE, THREE, Committee, build_committee, custodian_command
+from tests.support.custodian import THREE, Committee
 from tests.support.data_sets import key_request, sealing_key_of
-from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token, needs_softhsm
+from tests.support.keys.tokens import ME, Clock, clock, committee, custodians, token
+from tests.support.outside.softhsm import MODULE, PIN, SoftToken, needs_softhsm
 from tests.support.processes.alone import alone, fork
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.slots import logged, slot_request
 
+__all__ = ["clock", "committee", "custodians", "token"]
+
 pytestmark = needs_softhsm
-ME = "ch-1"
-
-
-class Clock:
-    def __init__(self, now: int = 1_800_000_000) -> None:
-        self.now = now
-
-    def __call__(self) -> float:
-        return self.now
-
-
-@pytest.fixture
-def clock() -> Clock:
-    return Clock()
-
-
-@pytest.fixture
-def token() -> SoftToken:
-    return a_token()
-
-
-@pytest.fixture
-def custodians() -> tuple[tuple[str, str], ...]:
-    return THREE
-
-
-@pytest.fixture
-def committee(
-    tmp_path: Path, token: SoftToken, clock: Clock, custodians: tuple[tuple[str, str], ...]
-) -> Iterator[Committee]:
-    """Epoch 1 was made before; then ``ME`` moved its seeds into the token, by the command."""
-    built = build_committee(tmp_path, custodians, {"at_least": 2}, clock=clock)
-    built.generate(policy=KeyPolicy(retain_seconds=600))
-    built.close()
-    folder = built.directory(ME)
-    config = (folder / "custodian.toml").read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{MODULE}"')
-    (folder / "custodian.toml").write_text(config)
-    pin = tmp_path / "pin"
-    pin.write_text(PIN + "\n")
-    pin.chmod(0o600)
-    arguments = ["--dir", str(folder), "--to", "pkcs11-seeds", "--token", token.label, "--pin-file", str(pin)]
-    done = custodian_command("reseal", *arguments, KEYQUORUM_PASSPHRASE=PASSPHRASE)
-    assert done.returncode == 0, done.stderr
-    built.secrets[ME] = PIN
-    yield built
-    built.close()
 
 
 def in_token(committee: Committee) -> int:

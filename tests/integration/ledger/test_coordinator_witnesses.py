@@ -14,16 +14,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.ledger.own_witness import create_witness, open_witness, parse_log_keys
-from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing import round as rounds
-from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_core.leaves.types import Alarm, parse_leaf
 from keyquorum_core.ledger.log_trust import LogTrust
-from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import IndependentWitness
 from keyquorum_core.release.protocol import Leaf
-from keyquorum_custodian.ledger.witness import CheckpointUpdate, Witness
+from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
@@ -33,63 +30,9 @@ from keyquorum_runtime.listeners.witness_http import WitnessListener
 from tests.support.custodian import Committee, build_committee, new_roster, save_keys
 from tests.support.fakes.fake_custodian import FakeCommittee, FakeCustodian
 from tests.support.ledger import MemoryLog
-from tests.support.scenes.coordinator import Caller, Owner, Running
+from tests.support.logs.witnesses import Scene, outcomes
+from tests.support.scenes.coordinator import Owner, Running
 from tests.support.scenes.lost_operators import next_roster
-
-
-class Scene:
-    """A committee whose custodians serve in this process, and a coordinator of theirs."""
-
-    def __init__(self, committee: Committee, folder: Path) -> None:
-        self.committee = committee
-        self.folder = folder
-        self.servers: dict[str, CustodianServer] = {}
-        self.running: Running
-        self.alice: Caller
-        self.owner = Owner(committee.owner.name, committee.owner.identity, committee.owner.recipient)
-
-    async def serve(self, name: str) -> None:
-        server = CustodianServer(self.committee.open(name, shown=False))
-        await server.start()
-        self.servers[name] = server
-
-    async def restart(self, name: str) -> None:
-        await self.down(name)
-        await self.serve(name)
-
-    async def down(self, name: str) -> None:
-        await self.servers.pop(name).stop(0)
-        self.committee.nodes.pop(name).close()
-
-    async def begin(self, **changes: Any) -> None:
-        self.running = await Running.start(self.folder / "coordinator", self.committee, **changes)
-        self.alice = self.running.caller("owner", "alice")
-
-    def witness(self, name: str) -> Witness:
-        return self.committee.nodes[name].witness
-
-    @property
-    def sequencer(self) -> Sequencer:
-        return self.running.server.sequencer
-
-    @property
-    def witnesses(self) -> Witnesses:
-        return self.running.server.witnesses
-
-    async def release(self) -> list[pb.AnswerEvent]:
-        """One job opened: every custodian's answer."""
-        job, manifest = self.owner.manifest(key_id="key-1")
-        await self.alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
-        return await self.alice.open(job)
-
-    async def leaves(self) -> list[bytes]:
-        size = self.sequencer.latest.checkpoint.size
-        return list(decode_bundle(await self.sequencer.tile(EntryBundle(0, size)), size)) if size else []
-
-
-def outcomes(events: list[pb.AnswerEvent]) -> dict[str, str]:
-    return {event.answer.custodian: event.answer.WhichOneof("outcome") or "" for event in events}
-
 
 ALL = dict.fromkeys(("ch-1", "is-1", "no-1"), "share")
 

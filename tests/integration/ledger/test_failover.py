@@ -12,19 +12,15 @@ from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.types import Change
+from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
-from tests.adversarial.ceremonies.test_spared_epochs import settled
-from tests.adversarial.ledger.test_continuations import GRANT, withdrawal
-from tests.adversarial.promises.test_keys_as_stated import older, scene
-from tests.adversarial.transitions.test_decided_changes_stay import (
-    LedgerCopiesService,
-    admins_approve_everything,
-    go_on,
-    next_roster,
-)
-from tests.integration.coordinator.test_restored_coordinator import Scene, eventually, make_folder_with
 from tests.support.custodian import build_committee
+from tests.support.keys.erasures import settled
+from tests.support.keys.live_cluster import next_roster, older, scene
+from tests.support.logs.continuations import GRANT, withdrawal
+from tests.support.logs.live_continuations import admins_approve_everything, go_on
 from tests.support.outside.postgres import Wire, postgres
+from tests.support.restores.ledger import Scene, eventually, make_folder_with
 from tests.support.scenes.ledger_log import all_leaves, leaf
 
 __all__ = ["admins_approve_everything", "older", "scene"]

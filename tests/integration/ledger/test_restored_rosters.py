@@ -10,8 +10,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_runtime.tls.channels import FollowingChannel
 from keyquorum_runtime.tls.pairs import TlsIdentity
-from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
-from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older
+from tests.support.keys.live_cluster import connect, next_roster, older
+from tests.support.restores.data import backed_up
 
 __all__ = ["older"]
 

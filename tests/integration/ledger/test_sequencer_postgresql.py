@@ -30,9 +30,9 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.leaves.types import parse_leaf
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.integration.coordinator.test_small_artifacts import OUTPUT, Scene, commit_while_a_worker_waits
 from tests.support.fakes.fake_ceremonies import start_committee
 from tests.support.fakes.fake_custodian import FakeCommittee
+from tests.support.jobs.artifacts import OUTPUT, Scene, commit_while_a_worker_waits
 from tests.support.outside.postgres import Postgres
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim, make_folder, new_job, run_job
 from tests.support.scenes.ledger_log import NOW, HandedOut, add, all_leaves, leaf, make_log, request

@@ -6,14 +6,16 @@ import pytest
 from playwright.async_api import expect
 
 from keyquorum_core.operators.bulletin import peek_bulletin
-from tests.adversarial.coordinator.test_lying_board import founded, made  # noqa: F401
 from tests.support.board import PASSPHRASE
+from tests.support.boards.lying_board import founded, made
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
+
+__all__ = ["founded", "made"]
 
 
 @needs_chromium
 @pytest.mark.timeout(600)
-async def test_an_operator_signs_exactly_what_the_page_showed(founded):  # noqa: F811
+async def test_an_operator_signs_exactly_what_the_page_showed(founded):
     scene, olga = founded, founded.inbox("olga")
 
     def propose(*classifications):

@@ -13,11 +13,11 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import Sealed, sign_header
 from keyquorum_core.errors import Reason
-from tests.adversarial.ceremonies import test_spared_epochs as spared
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.restores.test_restored_data_sets import moved, recover, restore, stored_epoch
+from tests.support.keys import erasures as spared
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import _destroy, moved, recover, restore, stored_epoch
+from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["moved", "older", "scene"]
 

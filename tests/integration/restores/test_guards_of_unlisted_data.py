@@ -11,12 +11,11 @@ from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1.data_store_pb2 import AnnounceDataRequest
-from tests.adversarial.callers.test_replaced_headers import announce
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
-from tests.adversarial.reports.test_false_stored_headers import bobs_profile, member, owners, with_bob
-from tests.integration.restores.test_restored_data_sets import moved, restore
-from tests.integration.restores.test_restored_heirs import without_timers
-from tests.integration.restores.test_unlisted_data_sets import lost, objects
+from tests.support.keys.earlier_quorums import bobs_profile, member, with_bob
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import lost, moved, objects, restore, without_timers
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import announce
 
 __all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
 

@@ -8,14 +8,12 @@ import pytest
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum_coordinator.ceremonies.learning import Learning
 from keyquorum_core.errors import Reason
-from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
-from tests.adversarial.callers.test_replaced_headers import announce
-from tests.adversarial.ceremonies.test_spared_epochs import DOWN
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.restores.test_restored_data_sets import restore
-from tests.integration.restores.test_restored_heirs import opened, pushed, without_timers
+from tests.support.keys.erasures import DOWN
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import _destroy, backed_up, opened, pushed, restore, without_timers
+from tests.support.rights.stored_data import announce
+from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["older", "scene", "without_timers"]
 

@@ -13,16 +13,14 @@ from keyquorum_coordinator.ledger import heirs
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
-from tests.adversarial.auditors.test_missed_epochs import seal
-from tests.adversarial.callers.test_replaced_headers import announce
-from tests.adversarial.ceremonies.test_spared_epochs import DOWN
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
-from tests.adversarial.reports.test_false_stored_headers import owners, with_bob
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.restores.test_restored_data_sets import moved, restore, stored_epoch
-from tests.integration.restores.test_restored_heirs import pushed, without_timers
-from tests.integration.restores.test_unlisted_data_sets import lost
+from tests.support.keys.earlier_quorums import with_bob
+from tests.support.keys.erasures import DOWN
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import _destroy, lost, moved, pushed, restore, stored_epoch, without_timers
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import announce, seal
+from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
 

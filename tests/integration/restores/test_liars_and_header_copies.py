@@ -1,6 +1,5 @@
 """After a restore, neither a lying custodian nor a stolen TLS key spoils a data set. Clients check a header's copy."""
 
-from dataclasses import replace
 from functools import partial
 from unittest.mock import AsyncMock
 
@@ -9,37 +8,30 @@ from keyquorum.data.store import Store
 from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_coordinator.data import catalogue
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
-from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.server.calls import ledger_copies
 from keyquorum_protos.v1 import data_store_pb2 as pb
-from tests.adversarial.callers.test_replaced_headers import announce
-from tests.adversarial.ceremonies.test_spared_epochs import DOWN
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
-from tests.adversarial.reports.test_false_stored_headers import bobs_profile, kept, member, owners, with_bob
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.restores.test_restored_data_sets import moved, recover, restore, stored_epoch
-from tests.integration.restores.test_restored_heirs import pushed, without_timers
-from tests.integration.restores.test_unlisted_data_sets import lost
+from tests.support.keys.earlier_quorums import bobs_profile, kept, member, with_bob
+from tests.support.keys.erasures import DOWN
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import (
+    _destroy,
+    lie,
+    lost,
+    moved,
+    pushed,
+    recover,
+    restore,
+    stored_epoch,
+    without_timers,
+)
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import announce
+from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
-
-
-def lie(scene, patch, topics, *, one_away=False):
-    """The first custodian signs these meanings. With ``one_away``, the second one gives no valid answer."""
-    state, (liar, away, _) = ledger_copies.state, scene.committee.ids
-    false = {each.tag: TopicState(each.tag, *["ab" * 32 if means else "", means] * 2) for each, means in topics.items()}
-
-    def stated(node, question):
-        true = state(node, question)
-        if node.config.id == liar:
-            return replace(true, topics=tuple(false.get(each.tag, each) for each in true.topics))
-        return replace(true, nonce="0" * 32) if one_away and node.config.id == away else true
-
-    patch.setattr(ledger_copies, "state", stated)
 
 
 async def test_one_custodian_neither_invents_nor_hides_an_erasure(scene, moved, monkeypatch):

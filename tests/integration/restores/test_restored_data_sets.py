@@ -2,52 +2,17 @@
 
 import asyncio
 from functools import partial
-from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from keyquorum_coordinator.data import catalogue, header_copies
 from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_core.errors import Reason, RefusedError
-from tests.adversarial.auditors.test_missed_epochs import seal
-from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import _destroy, moved, recover, restore, stored_epoch
 
-__all__ = ["older", "scene"]
-
-
-@pytest.fixture
-async def moved(scene, tmp_path):
-    """The data set ``d`` has epoch 2 in the backup, and 3 now."""
-    await rotate(scene)
-    async with connect(scene) as client:
-        digest = (await client.data_push(seal(scene, await client.key_export("key-1"), tmp_path))).digest
-        restore = backed_up(scene)
-        await rotate(scene)
-        await client.data_rewrap("d")
-    copies = Path(scene.running.config.store_place, "headers", digest)
-    return SimpleNamespace(restore=restore, digest=digest, copies=copies)
-
-
-async def stored_epoch(scene, moved):
-    return (await scene.running.server.database.read(partial(catalogue.header_of, moved.digest))).epoch
-
-
-async def restore(scene, moved):
-    await moved.restore()
-    scene.operator = scene.running.caller("operator", "olga")
-    await scene.running.server.sequencer.writable()
-    for name in scene.committee.ids:
-        await scene.probe(name)
-    await scene.running.server.tending._learning.learn()
-
-
-async def recover(scene):
-    server = scene.running.server
-    return await HeaderCopies(server.database, server._objects).recover(server._check_copy)
+__all__ = ["moved", "older", "scene"]
 
 
 @pytest.mark.parametrize("erased", ["before", "after"])

@@ -7,45 +7,29 @@ import pytest
 
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
-from keyquorum_coordinator.data import header_copies
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
-from tests.adversarial.auditors.test_missed_epochs import seal
-from tests.adversarial.auditors.test_replays_after_a_restore import backed_up
-from tests.adversarial.callers.test_replaced_headers import announce
-from tests.adversarial.ceremonies.test_spared_epochs import DOWN
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, refusal, scene
-from tests.adversarial.reports.test_false_stored_headers import bobs_profile, owners, with_bob
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.custodian.test_restored_with_coordinator import _destroy
-from tests.integration.restores.test_restored_data_sets import recover, restore, stored_epoch
+from tests.support.keys.earlier_quorums import bobs_profile, with_bob
+from tests.support.keys.erasures import DOWN
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import (
+    _destroy,
+    backed_up,
+    opened,
+    pushed,
+    recover,
+    restore,
+    stored_epoch,
+    without_timers,
+)
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import announce
+from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["older", "owners", "scene", "with_bob"]
+__all__ = ["older", "owners", "scene", "with_bob", "without_timers"]
 
 FOR_ALICE = 'acts_for = "alice"\n'
-
-
-@pytest.fixture(autouse=True)
-def without_timers(monkeypatch):
-    monkeypatch.setattr(header_copies, "_LOOK_SECONDS", 3600)
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
-
-
-async def pushed(scene, folder):
-    """The data set ``d`` has epoch 2, also in the backup. The newest epoch is 3."""
-    await rotate(scene)
-    async with connect(scene) as alice:
-        digest = (await alice.data_push(seal(scene, await alice.key_export("key-1"), folder))).digest
-    backup = SimpleNamespace(restore=backed_up(scene), digest=digest)
-    await rotate(scene)
-    return backup
-
-
-async def opened(connecting, folder):
-    async with connecting as client:
-        await client.data_pull("d", folder / "pulled.kqs")
-        await client.decrypt(folder / "pulled.kqs", folder / "opened")
-    return (folder / "opened").read_text()
 
 
 async def test_a_members_copy_counts_although_the_backup_lacks_the_team(scene, tmp_path):

@@ -7,12 +7,9 @@ from keyquorum.data.store import Store
 from keyquorum_coordinator.jobs import revocations
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
-from tests.adversarial.auditors.test_replays_after_a_restore import next_list
-from tests.adversarial.callers.test_replaced_headers import announce
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
-from tests.integration.restores.test_liars_and_header_copies import lie
-from tests.integration.restores.test_restored_data_sets import restore, stored_epoch
-from tests.integration.restores.test_restored_heirs import pushed, without_timers
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import lie, next_list, pushed, restore, stored_epoch, without_timers
+from tests.support.rights.stored_data import announce
 
 __all__ = ["older", "scene", "without_timers"]
 

@@ -1,38 +1,21 @@
 """After a restore, a header's copy is removed and rewrapped like an entry, and a retired heir replaces nothing."""
 
-from functools import partial
-from pathlib import Path
-
 import pytest
 
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
-from keyquorum_coordinator.data import catalogue
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_protos.v1.data_store_pb2 import DataSetName
-from tests.adversarial.callers.test_replaced_headers import announce
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, older, scene
-from tests.adversarial.reports.test_false_stored_headers import bobs_profile, owners, with_bob
-from tests.adversarial.rosters.test_held_sealing_keys import rotate
-from tests.integration.restores.test_restored_data_sets import moved, restore, stored_epoch
-from tests.integration.restores.test_restored_heirs import pushed, without_timers
+from tests.support.keys.earlier_quorums import bobs_profile, with_bob
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.restores.data import lost, moved, objects, pushed, restore, stored_epoch, without_timers
+from tests.support.rights.services import owners
+from tests.support.rights.stored_data import announce
 
-__all__ = ["moved", "older", "owners", "scene", "with_bob", "without_timers"]
-
-
-@pytest.fixture
-async def lost(scene, moved):
-    """Only the object store has the data set."""
-    await scene.running.server.database.write(partial(catalogue.forget, moved.digest))
-    return moved
-
-
-def objects(scene, digest):
-    return {
-        each for each in Path(scene.running.config.store_place).rglob("*") if digest in str(each) and each.is_file()
-    }
+__all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
 
 
 async def test_only_a_signed_removal_deletes_a_data_set_that_the_database_lacks(scene, lost):

@@ -1,6 +1,5 @@
 """Promise: agents and commands follow transfers as the custodians' gate does. The ledger and statements are real."""
 
-import os
 import time
 from dataclasses import replace
 from types import SimpleNamespace
@@ -12,92 +11,25 @@ from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum.data.small.epochs import Epochs
 from keyquorum_coordinator.api.acting import Acting
 from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal, ended, service_topic
-from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Transfer
-from keyquorum_core.changes.waiting import Waited
-from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.release.services import require_in_force
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.agent.standing import require_standing
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify
-from tests.adversarial.promises.test_keys_as_stated import connect, fails, next_roster, older
-from tests.adversarial.promises.test_real_epochs import WorkerLink
-from tests.adversarial.transitions.test_overlapping_commands import delay
-from tests.support.scenes.changes import acceptance, owners_change
+from tests.support.keys.held_requests import delay
+from tests.support.keys.invented_epochs import WorkerLink
+from tests.support.keys.live_cluster import connect, fails, next_roster, older
+from tests.support.rights.services import Owners, owners
+from tests.support.scenes.changes import owners_change
 
-__all__ = ["older"]
-
-
-class Owners:
-    """Alice is the present owner. The custodians' keys end each waiting period at once."""
-
-    def __init__(self, scene):
-        self.scene, self.committee, self.alice = scene, scene.committee, scene.committee.owner
-        self._revocations = None
-
-    def new(self, name):
-        return replace(self.alice, name=name, identity=Identity.generate())
-
-    async def enter(self, *contents):
-        for each in contents:
-            await self.scene.running.server.changes.enter(each)
-        await self.scene.running.server.changes.take_offers(decide=True)
-
-    async def transfer(self, giver, heir, *, by_operators=False):
-        committee, now = self.committee, int(time.time())
-        value = Transfer(giver.name, giver.identity.public, heir.name, heir.identity.public.fingerprint, by_operators)
-        signer = committee.operator if by_operators else giver
-        content = sign_bulletin(value.change(committee.roster, now), [signer.identity])
-        digest, quorum = name_of(content).digest, [node.identity for node in committee.nodes.values()][:2]
-        words = [Waited(digest, each.public.fingerprint).sign(each, committee.roster, now) for each in quorum]
-        await self.enter(content, acceptance(committee, heir, content), *words)
-
-    async def revoke(self, keys, how="revoked"):
-        now, before = int(time.time()), self._revocations
-        entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "stolen", "at": now}
-        body = {"revoked": [], "lifted": [], how: [entry]}
-        place = {"cluster_id": self.committee.roster.cluster_id, "replaces": before.digest if before else ""}
-        self._revocations = Bulletin("demo", "revocations", 2 if before else 1, now, now + 9999, body, **place)
-        await self.enter(sign_bulletin(self._revocations, [self.committee.operator.identity]))
-
-    async def service(self, signer, owner="alice", *, listed=True, entered=True, name="model"):
-        now, subject, identity = int(time.time()), os.urandom(32), signer.identity.public
-        if listed and entered:
-            services = (ListedService(revocation_id(subject), now + 9999),)
-            value = ServiceValue(owner=owner, identity=identity, name=name, services=services)
-            await self.enter(owners_change(self.committee, signer.identity, value))
-        service = SimpleNamespace(name=name, listed=listed)
-        return SimpleNamespace(owner=owner, owner_identity=identity, issued_at=now, service=service), subject
-
-    def gate_serves(self, service):
-        node, manifest = self.committee.nodes["ch-1"], service[0]
-        try:
-            node.control.require_signature(manifest.owner, manifest.owner_identity, node.withdrawn.current())
-            require_in_force(*service, Rights(node.changes, node.gate.revoked_grants), node.control)
-        except KeyquorumError:
-            return False
-        return True
-
-    async def expect(self, service, *, runs):
-        assert self.gate_serves(service) is runs
-        asked = require_standing(WorkerLink(self.scene), self.committee.roster, *service)
-        await (asked if runs else fails(Reason.NO_QUORUM, asked))
-
-
-@pytest.fixture
-async def owners(older):
-    await next_roster(older, oldest_release=RELEASE)
-    return Owners(older)
+__all__ = ["older", "owners"]
 
 
 @pytest.mark.parametrize("by_operators", [(False, False), (True, False), (False, True)])

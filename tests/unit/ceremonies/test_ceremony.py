@@ -22,26 +22,8 @@ from keyquorum_core.derivation import hkdf_sha256
 from keyquorum_core.encoding.transcript import H, H_each, u64be
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.quorum import Quorum
+from tests.support.keys.plans import ID, PLAN, QUORUM, plan_for
 from tests.support.samples.quorums import committee, quorums
-
-ID = "000102030405060708090a0b0c0d0e0f"
-QUORUM = Quorum({"at_least": 2}, committee(3))
-
-
-def plan_for(quorum: Quorum) -> CeremonyPlan:
-    return CeremonyPlan(
-        ceremony_id=ID,
-        key_id="demo",
-        epoch=1,
-        suite="MLKEM768_X25519",
-        cluster="demo.local",
-        roster_digest="ab" * 32,
-        quorum=quorum,
-        created_at=1_700_000_000,
-    )
-
-
-PLAN = plan_for(QUORUM)
 
 
 def drawing(name: str) -> Callable[[int], bytes]:

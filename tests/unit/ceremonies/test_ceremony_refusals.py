@@ -19,8 +19,8 @@ from keyquorum_core.quorum import MAX_CUSTODIANS, Quorum
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.cluster.make_epoch_vectors import certificate
 from tests.support.ceremonies import refused
+from tests.support.keys.plans import ID, PLAN, QUORUM
 from tests.support.samples.quorums import committee
-from tests.unit.ceremonies.test_ceremony import ID, PLAN, QUORUM
 
 DIGEST = "cd" * 32
 OTHER_SUITE = next(str(each) for each in Suite if each is not Suite.MLKEM768_X25519)

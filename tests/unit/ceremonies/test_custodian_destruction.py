@@ -9,7 +9,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -21,23 +20,9 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_custodian.keystore.database import blob
 from tests.support.ceremonies import Destroy, Make
 from tests.support.custodian import Committee, build_committee
+from tests.support.keys.plans import Clock, refusal
 
 POLICY = KeyPolicy(retain_seconds=600)
-
-
-class Clock:
-    def __init__(self, now: int = 1_800_000_000) -> None:
-        self.now = now
-
-    def __call__(self) -> float:
-        return self.now
-
-
-def refusal(reason: Reason, call: Any, *arguments: Any) -> KeyquorumError:
-    with pytest.raises(KeyquorumError) as caught:
-        call(*arguments)
-    assert caught.value.reason is reason, caught.value
-    return caught.value
 
 
 @pytest.fixture(scope="module")

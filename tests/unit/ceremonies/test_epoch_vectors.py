@@ -9,8 +9,8 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.epochs import erasure_of
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
+from tests.support.logs.vectors import Ledger
 from tests.support.samples.signed_vectors import load
-from tests.unit.ledger.test_change_vectors import Ledger
 
 DOCUMENT = load("epochs")
 NAMED = {each["name"]: each["envelope"] for each in DOCUMENT["vectors"]}

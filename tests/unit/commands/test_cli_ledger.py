@@ -13,9 +13,9 @@ from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof
+from tests.support.fakes.terminal import terminal_for
 from tests.support.scenes.auditing import Desk, desk
 from tests.support.scenes.ledger_world import DECIDERS, World, log_signer, serve
-from tests.unit.commands.test_cli_terminal import terminal_for
 
 JOB = "a" * 26
 LEAVES = [b'{"job_id":"%s","type":"release.intent","n":%d}' % (b"ab"[n % 3 > 0 : 2][:1] * 26, n) for n in range(300)]

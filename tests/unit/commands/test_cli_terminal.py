@@ -19,24 +19,9 @@ from keyquorum.jobs.job import JobEvent, in_words
 from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.client_world import PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
+from tests.support.fakes.terminal import Terminal, terminal_for
 
 HOSTILE_LOG = b"fine\r\n\tindented\n\x1b[2J\x1b]0;owned\x07 \xff\n"
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
-
-
-def terminal_for(monkeypatch: pytest.MonkeyPatch) -> Terminal:
-    """Standard error is a terminal that keeps what was written."""
-    for name in ("NO_COLOR", "FORCE_COLOR", "TTY_COMPATIBLE", "TTY_INTERACTIVE"):
-        monkeypatch.delenv(name, raising=False)
-    monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setenv("COLUMNS", "200")
-    out = Terminal()
-    monkeypatch.setattr(sys, "stderr", out)
-    return out
 
 
 async def command(coordinator: FakeCoordinator, tmp_path: Path, *lines: list[str]) -> list[int]:

@@ -24,17 +24,17 @@ from keyquorum.cli import run
 from keyquorum.cli.operators.cluster import Look
 from keyquorum.cli.ui.cluster import away, view
 from keyquorum.sync import Client, connect
-from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, new_ceremony_id
+from keyquorum_core.ceremony.plan import PLAN_TYPE
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
 from keyquorum_protos.v1 import drills_pb2
 from keyquorum_runtime.rpc.errors import to_status
-from tests.support.client_world import CLUSTER, World, the_world
+from tests.support.client_world import World, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
 from tests.support.faults.deceit import deceived
+from tests.support.keys.plans import gone, plan
 
 
 @pytest.fixture
@@ -61,13 +61,6 @@ class Says(FakeCoordinator):
         return await super().ListEpochs(request, context)
 
 
-def plan(world: World, key_id: str = "demo", **policy: Any) -> CeremonyPlan:
-    return CeremonyPlan(
-        new_ceremony_id(), key_id, 1, "MLKEM768_X25519", CLUSTER, world.roster.digest, world.quorum, int(time.time()),
-        KeyPolicy(**policy),
-    )  # fmt: skip
-
-
 @asynccontextmanager
 async def cluster(world: World, folder: Path, made: int = 60, **policy: Any) -> AsyncIterator[tuple[Says, AsyncClient]]:
     """Its key's epoch was made so many seconds ago."""
@@ -76,10 +69,6 @@ async def cluster(world: World, folder: Path, made: int = 60, **policy: Any) -> 
     coordinator.certificates = {"demo": world.certify(replace(ordered, created_at=ordered.created_at - made))}
     async with deceived(coordinator, folder) as client:
         yield coordinator, client
-
-
-def gone(*names: str) -> dict[str, KeyquorumError]:
-    return {name: UnavailableError(Reason.UNAVAILABLE, "gone") for name in names}
 
 
 def custodian(message: pb.ClusterStatusResponse, name: str) -> pb.CustodianStatus:

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from tests.support.client_world import the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
-from tests.unit.commands.test_cluster_status import gone, plan
+from tests.support.keys.plans import gone, plan
 
 ROWS, COLUMNS = 40, 100
 _CONTROL = re.compile(r"\x1b\[(\??)([0-9;]*)([A-Za-z])")

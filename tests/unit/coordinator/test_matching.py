@@ -8,10 +8,8 @@ from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of, namin
 from keyquorum_coordinator.jobs.dispatching.matching import Machine, Needs, why_not
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources, open_manifest
-from keyquorum_core.quorum import Custodian, Quorum
+from tests.support.jobs.releases import QUORUM, refused
 from tests.support.scenes.coordinator import Owner
-
-QUORUM = Quorum({"at_least": 3}, [Custodian(f"c-{n}", "CH") for n in range(5)])
 
 
 @pytest.mark.parametrize(
@@ -29,10 +27,6 @@ def test_only_what_is_known_excludes_a_worker(machine: Machine, why: str) -> Non
     _, envelope = owner.manifest(regions=("eu", "CH"), resources=Resources(1, 256, 2, 60, 16))
     lack = why_not(Needs.of(open_manifest(envelope, owner.identity.public)[0]), machine)
     assert (lack.text if lack else "") == why
-
-
-def refused(reason: Reason, check: str = "") -> KeyquorumError:
-    return RefusedError(reason, "no", details={"check": check} if check else {})
 
 
 AWAY = UnavailableError(Reason.UNAVAILABLE, "cannot be reached")

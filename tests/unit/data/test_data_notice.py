@@ -19,8 +19,8 @@ from keyquorum_core.legacy.signed_notices import NOTICE_TYPE
 from keyquorum_custodian.trust.data_notices import RegisteredOwner, dependents
 from tests.support.ceremonies import Destroy, Make
 from tests.support.custodian import Committee, build_committee
+from tests.support.keys.plans import Clock, refusal
 from tests.support.samples import signed_vectors
-from tests.unit.ceremonies.test_custodian_destruction import Clock, refusal
 
 POLICY = KeyPolicy(retain_seconds=600)
 FILES = tuple(f"{n:064x}" for n in range(1, 4))

@@ -4,52 +4,18 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.owners import ListedService, ServiceValue
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import Reason
-from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.service import Service, revocation_id
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.release.key_request import peek_request
 from keyquorum_custodian.release.data_sets import Data
 from keyquorum_custodian.release.job_starts import START_GRACE
-from tests.adversarial.owners import test_transfers
 from tests.support.ceremonies import Make, refused
-from tests.support.scenes import gate
-from tests.support.scenes.changes import enter, owners_change
+from tests.support.rights.transfers import AlicesService, scene, template
+from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD
-from tests.support.vendor import MEASUREMENT
 
-template, scene = test_transfers.template, test_transfers.scene
-
-
-class AlicesService:
-    """A listed service that reads these data sets without a grant."""
-
-    def __init__(self, scene, *headers):
-        committee, alice = scene.committee, scene.committee.owner
-        named = Service(name="model", machines=({"sev-snp.measurement": MEASUREMENT.hex()},), listed=True)
-        key = scene.sealed(alice, name="service", layout="job", classification="internal")
-        data = {f"/{each.description.name}": each.digest for each in headers}
-        options = JobOptions(service=named, egress=("*",), sealed_key=key.encoded, data=data)
-        self.scene = scene
-        self.inputs = tuple(DataInput(each.encoded) for each in headers)
-        self.envelope = gate.signed(committee, options=options)
-        asked = peek_request(self.envelope)
-        self.manifest, self.binding = asked.document, asked.binding()
-        entry = ListedService(revocation_id(self.binding.subject), self.manifest.not_after)
-        value = ServiceValue(owner="alice", identity=alice.identity.public, name="model", services=(entry,))
-        enter(committee, owners_change(committee, alice.identity, value))
-
-    def request(self):
-        scene, leaf = self.scene, {"egress": ("*",), "data": self.manifest.options.data_sets}
-        request = scene.committee.worker_request(scene.evidence, self.envelope, scene.signing, **leaf)
-        return replace(request, data=self.inputs)
-
-    def status(self):
-        self.scene.node.gate.require_service(self.manifest, self.binding.subject, self.binding.job_id)
+__all__ = ["scene", "template"]
 
 
 @pytest.mark.parametrize("by_operators", [False, True])

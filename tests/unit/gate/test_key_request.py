@@ -32,30 +32,13 @@ from keyquorum_core.release.key_request import (
 from keyquorum_core.release.protocol import Leaf, open_share
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.custodian import Committee, build_committee
+from tests.support.rights.key_requests import HPKE, OWNER, REQUEST, START
 from tests.support.samples import signed_vectors
 from tests.support.scenes.releases_made import release_count
 
-START = 1_800_000_000
 NAMES = st.from_regex(r"[a-c]{1,3}(-[a-c]{1,2})?", fullmatch=True)
 VECTORS = signed_vectors.load("key-request")["vectors"]
 PINNED = "a348b1669b170e14f609c8d961596bf109d42f76afe9756bdd7a9e11514f55a4"
-OWNER = Identity.from_seeds(b"\x01" * 32, b"\x02" * 32)
-HPKE = RecipientKey.from_seed_bytes(b"\x00\x0fMLKEM768_X25519" + b"\x05" * 32)
-REQUEST = KeyRequest(
-    key_id="chem-2027",
-    epoch=3,
-    purpose="tokenize",
-    name="patients",
-    classification="personal",
-    export_control="",
-    owner="alice",
-    owner_identity=OWNER.public,
-    owner_hpke=HPKE.public,
-    not_before=START,
-    not_after=START + 600,
-    issued_at=START,
-    nonce="0f" * 16,
-)
 
 
 def replay(vector: signed_vectors.Vector) -> None:

@@ -10,14 +10,14 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.release.slots import MAX_SLOTS
 from keyquorum_custodian.release.data_sets import Data
 from keyquorum_custodian.release.slots import check_slots
-from tests.adversarial.owners import test_delegates
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.custodian import THREE
 from tests.support.data_sets import Scene, sealing_key_of
+from tests.support.rights.teams import own
 from tests.support.scenes.changes import show
 from tests.support.scenes.slots import slot_request
 
-own = test_delegates.own
+__all__ = ["own"]
 
 
 def test_a_wider_delegation_starts_only_when_it_is_decided(own):

@@ -14,7 +14,7 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.answers import in_words, next_step
 from keyquorum_core.times import moment
 from keyquorum_runtime.rpc.errors import from_status, to_status
-from tests.unit.worker.test_worker_release import Release
+from tests.support.jobs.releases import Release
 
 NAMES = ("ch-1", "ch-2", "de-1", "is-1", "is-2")
 QUORUM = Quorum({"at_least": 2}, [Custodian(name, "CH") for name in "abc"])

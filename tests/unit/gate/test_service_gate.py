@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import subprocess
 import sys
 from dataclasses import replace
@@ -11,68 +10,25 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.header import Description, make_header
-from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.members import read_given, write_given
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.service import Service, revocation_id
+from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_custodian.keys.sealing_keys import sealing_keys
 from keyquorum_gpu_worker.agent.leasing import open_service
-from keyquorum_local.layout import SERVICES
-from tests.adversarial.coordinator.test_nothing_to_change import Coordinator, revoke
 from tests.support import policies
-from tests.support.custodian import build_committee
+from tests.support.logs.revocations import Coordinator, revoke
 from tests.support.processes.mixed import first_release
+from tests.support.rights.service_gate import OTHER_CHIP, Scene
 from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
-from tests.support.scenes.gate import START, Clock, refused, signed
-from tests.support.vendor import CREATED_AT, MEASUREMENT, development_chip, development_vendor, inventory_json
+from tests.support.scenes.gate import START, refused, signed
 
 VECTORS = json.loads((Path(__file__).parents[3] / "docs/spec/vectors/service.json").read_text())["vectors"]
-OTHER_CHIP = development_vendor().chip(now=CREATED_AT)
-
-
-class Scene:
-    """One custodian, and an agent with its keys."""
-
-    def __init__(self, folder):
-        machines = [*inventory_json()["machines"], inventory_json(OTHER_CHIP)["machines"][0] | {"name": "zrh-2"}]
-        self.clock = Clock()
-        self.committee = committee = build_committee(folder, clock=self.clock, inventory={"machines": machines})
-        committee.open_all()
-        committee.generate(policy=KeyPolicy(lease_seconds=300, reattest_seconds=100))
-        self.node, self.owner = committee.nodes["ch-1"], committee.owner.identity
-        self.keys = RecipientKey.generate(), Identity.generate()
-        self.decide_by(policies.ALLOW_ALL + SERVICES, 2)
-        keys = {}
-        for node in committee.nodes.values():
-            keys |= sealing_keys(node.epochs.active("key-1", 1), None, keep=False)
-        to = SealingKey("key-1", 1, 0, (), True, self.node.roster, [keys[at].public for at in sorted(keys)], b"")
-        about = Description("demo", "alice", self.owner.public, "service", "internal", layout="job")
-        self.header = make_header(about, os.urandom(32), to, self.owner)
-        self.envelope = self.service()
-
-    def decide_by(self, text, version):
-        signers = [self.committee.operator.identity]
-        bundle = policies.bundle(signers, custodians=["ch-1"], text=text, version=version, issued_at=START - 1)
-        self.node.bulletins.accept(bundle)
-
-    def service(self, measurement=MEASUREMENT, listed=False, **changes):
-        service = Service(name="model", machines=({"sev-snp.measurement": measurement.hex()},), listed=listed)
-        options = JobOptions(service=service, egress=("*",), sealed_key=self.header.encoded)
-        return signed(self.committee, options=options, **changes)
-
-    def request(self, envelope=None, evidence=None, chip=None, egress=("*",)):
-        evidence = evidence or self.committee.evidence(*self.keys, chip=chip or development_chip())
-        return self.committee.worker_request(evidence, envelope or self.envelope, self.keys[1], egress=egress)
 
 
 @pytest.fixture

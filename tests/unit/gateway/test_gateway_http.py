@@ -10,8 +10,8 @@ import pytest
 from keyquorum.gateway import http, sockets
 from keyquorum.gateway.http import BUDGET, MAX_BODY, HttpServer
 from keyquorum_core.errors import MalformedError, RefusedError, UnavailableError
-from tests.integration.listeners.test_admission_server import certificate
 from tests.support.fakes.echo import Echo
+from tests.support.samples.certificates import certificate
 
 CHUNKED = b"PUT /a HTTP/1.1\r\nToken: t\r\nTransfer-Encoding: chunked\r\n\r\n"
 

@@ -30,7 +30,7 @@ from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST, change, li
 from scripts.vectors.cluster.make_epoch_vectors import EVERYONE, cancel, certificate, erasure
 from scripts.vectors.vector_files import NOW, identity
 from tests.support.ceremonies import refused
-from tests.unit.ledger.test_change_vectors import Ledger
+from tests.support.logs.vectors import Ledger
 
 DIGEST, ID = "cd" * 32, "11" * 16
 WHO = {"owner": "alice", "identity": ALICE}

@@ -15,12 +15,14 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.owners.test_transfers import scene, template  # noqa: F401
 from tests.support.data_sets import SECRET
+from tests.support.rights.transfers import scene, template
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transfers import PERIOD
+
+__all__ = ["scene", "template"]
 
 STORED = {"data-set", "data-notice"}
 INHERITED = STORED | {"service", "withdrawal"}
@@ -101,7 +103,7 @@ def one_of_each_kind(**who):
 
 
 @pytest.mark.parametrize("who", VALID)
-def test_who_signs_which_change(scene, who):  # noqa: F811
+def test_who_signs_which_change(scene, who):
     keys = signer_of(scene, who)
     values = one_of_each_kind(owner="hospital", identity=scene.hospital.identity.public)
     assert {each.KIND for each in values} == set(KINDS)
@@ -114,7 +116,7 @@ def test_who_signs_which_change(scene, who):  # noqa: F811
     assert {each.KIND for each in values if takes(scene, keys, as_signed(each))} == VALID[who]
 
 
-def test_a_former_heir_does_not_block_the_next_owners_ciphers(scene):  # noqa: F811
+def test_a_former_heir_does_not_block_the_next_owners_ciphers(scene):
     heir, third = loses_the_name(scene)
     who = {"owner": "hospital", "identity": scene.hospital.identity.public, "signer": heir.identity.public}
     takes(scene, heir, CipherValue(**who, key_id="key-1", name="secrets", oldest=1000))
@@ -123,7 +125,7 @@ def test_a_former_heir_does_not_block_the_next_owners_ciphers(scene):  # noqa: F
 
 
 @pytest.mark.parametrize("by_operators", [False, True])
-def test_a_former_heir_that_joins_under_another_name_neither_retires_nor_inherits(scene, by_operators):  # noqa: F811
+def test_a_former_heir_that_joins_under_another_name_neither_retires_nor_inherits(scene, by_operators):
     heir, third = loses_the_name(scene)
     eve = scene.admit("eve", identity=heir.identity)
     for giver, to in ((eve, scene.bob), (scene.bob, eve)):
@@ -134,7 +136,7 @@ def test_a_former_heir_that_joins_under_another_name_neither_retires_nor_inherit
     assert scene.asks(scene.heir) == "ok"
 
 
-def test_an_identity_with_two_names_serves_under_both_but_is_in_no_transfer(scene):  # noqa: F811
+def test_an_identity_with_two_names_serves_under_both_but_is_in_no_transfer(scene):
     """Releases 0.1 and 0.2 admitted such owners."""
     eve = scene.admit("eve", identity=scene.bob.identity)
     scene.announce()
@@ -148,7 +150,7 @@ def test_an_identity_with_two_names_serves_under_both_but_is_in_no_transfer(scen
     assert scene.asks(scene.heir) == "ok"
 
 
-def test_an_owner_cannot_inherit_as_a_new_identity_of_the_giver(scene):  # noqa: F811
+def test_an_owner_cannot_inherit_as_a_new_identity_of_the_giver(scene):
     """Operators could then never transfer that owner under its real name."""
     scene.announce(heir=scene.heir)
     scene.passes(PERIOD)
@@ -156,7 +158,7 @@ def test_an_owner_cannot_inherit_as_a_new_identity_of_the_giver(scene):  # noqa:
     assert "that of bob, not of hospital" in scene.node.waiting.warnings()[0]
 
 
-def test_a_lost_log_and_a_new_one_do_not_join_two_names_of_an_heir(scene):  # noqa: F811
+def test_a_lost_log_and_a_new_one_do_not_join_two_names_of_an_heir(scene):
     before = list(scene.committee.ledger.contents)
     first = scene.hospital.identity.public
     said = DataNotice("demo", "key-1", 1, "hospital", gate.START * 1000, REGISTER, ("ab" * 32,))
@@ -172,7 +174,7 @@ def test_a_lost_log_and_a_new_one_do_not_join_two_names_of_an_heir(scene):  # no
 
 
 @pytest.fixture
-def member(scene):  # noqa: F811
+def member(scene):
     """May store data for the hospital, whose heir bob is. Bob has no team under his own name."""
     scene.transfer()
     lists(scene, scene.bob, keys := scene.admit("carol"))
@@ -180,7 +182,7 @@ def member(scene):  # noqa: F811
 
 
 @pytest.mark.parametrize("digest", ["", "22" * 32], ids=["removal", "replacement"])
-def test_a_member_of_the_inherited_team_changes_no_data_set_of_the_heir(scene, member, digest):  # noqa: F811
+def test_a_member_of_the_inherited_team_changes_no_data_set_of_the_heir(scene, member, digest):
     own = DataSetValue(owner="bob", identity=scene.bob.identity.public, name="diary", digest="11" * 32)
     assert takes(scene, scene.bob, own)
     teams = replace(own, owner="hospital", digest=digest, delegate=Delegate("carol", member.identity.public))
@@ -188,7 +190,7 @@ def test_a_member_of_the_inherited_team_changes_no_data_set_of_the_heir(scene, m
     assert scene.node.changes.newest(own.topic).means == own.digest
 
 
-def test_a_member_of_the_inherited_team_seals_nothing_as_the_heir(scene, member):  # noqa: F811
+def test_a_member_of_the_inherited_team_seals_nothing_as_the_heir(scene, member):
     def opens(keys):
         about = scene.sealed(keys).description
         return scene.asks(keys, make_header(about, SECRET, scene.to, member.identity))

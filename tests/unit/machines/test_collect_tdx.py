@@ -19,7 +19,7 @@ from keyquorum_gpu_worker.evidence.tsm import TsmReports
 from tests.support.machines.bindings import BINDING
 from tests.support.machines.kernel import TdxGuest, Tsm
 from tests.support.vendors.intel_vendor import NOW, good_collateral, intel_vendor
-from tests.unit.vendors.test_tdx_runtime_log import FIRMWARE, binary
+from tests.support.vendors.samples import FIRMWARE, binary
 
 BOUND = BINDING.report_data
 

@@ -1,8 +1,6 @@
 """What the guest takes from its image, and what from the host. tests/guest boots it."""
 
-import base64
 import dataclasses
-import json
 import shutil
 import time
 import tomllib
@@ -22,35 +20,11 @@ from keyquorum_gpu_worker.config import load_config, load_roster
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.guest.folder import make_folder, needs_scratch_disk
 from keyquorum_gpu_worker.guest.volume import FIRST_BYTES, Volume
-from tests.support.client_world import CLUSTER, the_world
+from tests.support.client_world import the_world
 from tests.support.machines.guest import ADDITIONS, changed_volume, small_volume
+from tests.support.machines.volume import CONFIG, worker
 
-CONFIG = f"""
-name = "gpu-1"
-cluster = "{CLUSTER}"
-coordinator = "127.0.0.1:7400"
-coordinator_name = "main"
-roster = "roster.json"
-operators = "operators.json"
-tls_certificate = "cert.pem"
-tls_key = "key.pem"
-egress_networks = ["127.0.0.0/8"]
-[sev-snp]
-endorsements = "endorsements/amd"
-vmpl = 1
-"""
-
-
-@pytest.fixture
-def worker(tmp_path):
-    operators = {"oscar": base64.b64encode(the_world().operator.public.to_bytes()).decode()}
-    (tmp_path / "operators.json").write_text(json.dumps({"threshold": 1, "operators": operators}))
-    (tmp_path / "roster.json").write_bytes(the_world().roster_envelope)
-    (tmp_path / "worker.toml").write_text(CONFIG)
-    (tmp_path / "endorsements/amd").mkdir(parents=True)
-    for name in ("cert.pem", "key.pem", "endorsements/amd/vcek.der"):
-        (tmp_path / name).write_text(f"contents of {name}")
-    return tmp_path
+__all__ = ["worker"]
 
 
 def start(worker, minimum_roster=1, days=0, service="", **bound):

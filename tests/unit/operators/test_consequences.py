@@ -19,10 +19,10 @@ from keyquorum_core.joining.documents import MEMBERS, read_members
 from keyquorum_core.joining.register import Register
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.policy.facts import DataFacts, JobFacts
-from tests.adversarial.ledger import test_hidden_changes as hidden
-from tests.adversarial.ledger.test_hidden_changes import OPERATORS, agree, key_of, stated_by
+from tests.support.boards.founded import OPERATORS, agree, founded, key_of, scene, stated_by
 
-founded, scene = hidden.founded, hidden.scene
+__all__ = ["founded", "scene"]
+
 
 THREE = ("ch-1", "de-1", "is-1")
 WIDE = {"research": {"data_sets": True, "services": True}}

@@ -365,7 +365,7 @@ def test_a_further_forbid_never_turns_a_denial_into_a_permit(
 
 
 def test_facts_of_a_manifest() -> None:
-    from tests.unit.jobs.test_manifest import MANIFEST
+    from tests.support.jobs.manifests import MANIFEST
 
     facts = JobFacts.of(MANIFEST)
     assert (facts.owner, facts.classification, facts.key, facts.epoch) == ("alice", "internal", "chem-2027", 3)

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from keyquorum_core.attestation.findings import require
@@ -19,9 +17,9 @@ from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.attestation.sev_snp.revocation import looks_like_crl
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.offline.verdicts.verdict import judge_sev_snp
-from tests.support.vendor import CREATED_AT, MEASUREMENT, development_chip, development_vendor, reference_json
+from tests.support.vendor import MEASUREMENT, development_chip, development_vendor, reference_json
+from tests.support.vendors.samples import NOW, crl, serial_of
 
-NOW = CREATED_AT + 86400
 DATA = bytes(range(64))
 ZEROS = {"host_data": ["00" * 32], "id_key_digests": ["00" * 48], "author_key_digests": ["00" * 48]}
 
@@ -149,36 +147,6 @@ def test_an_older_tcb_is_accepted_until_its_grace_period_ends_and_one_below_it_n
 
 
 # Revocation lists
-
-
-def crl(
-    issuer: str = "ARK-Milan",
-    key: rsa.RSAPrivateKey | None = None,
-    serials: tuple[int, ...] = (),
-    *,
-    issued: int = NOW - 3600,
-    until: int = NOW + 3600,
-    pss: bool = True,
-    extensions: tuple[tuple[x509.ExtensionType, bool], ...] = (),
-) -> bytes:
-    def moment(seconds: int) -> datetime:
-        return datetime.fromtimestamp(seconds, UTC)
-
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"keyquorum DEVELOPMENT {issuer}")])
-    builder = x509.CertificateRevocationListBuilder().issuer_name(name).last_update(moment(issued))
-    builder = builder.next_update(moment(until))
-    for serial in serials:
-        entry = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(moment(issued)).build()
-        builder = builder.add_revoked_certificate(entry)
-    for extension, critical in extensions:
-        builder = builder.add_extension(extension, critical)
-    padded = padding.PSS(mgf=padding.MGF1(hashes.SHA384()), salt_length=48) if pss else None
-    signer = key or development_vendor().ark_key
-    return builder.sign(signer, hashes.SHA384(), rsa_padding=padded).public_bytes(Encoding.DER)
-
-
-def serial_of(position: int) -> int:
-    return x509.load_der_x509_certificate(development_chip().endorsements[position]).serial_number
 
 
 REQUIRED = {"revocation": "required", "max_revocation_age": 86400}

@@ -13,8 +13,8 @@ from keyquorum_core.release.protocol import WINDOW_SECONDS
 from keyquorum_custodian.release.policy import worker_facts
 from keyquorum_gpu_worker.evidence.sev_snp import endorsements_for
 from tests.support import vendor
+from tests.support.vendors.samples import NOW, crl, serial_of
 from tests.support.vendors.vectors import vector
-from tests.unit.vendors.test_snp_appraisal import NOW, crl, serial_of
 
 OHIO = "CN=cc-us-east-2.amazonaws.com"
 

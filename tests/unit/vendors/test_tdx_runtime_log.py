@@ -9,11 +9,10 @@ from keyquorum_core.attestation.tdx.event_log import check_event_log, parse_even
 from keyquorum_core.attestation.tdx.quote import parse_quote
 from keyquorum_core.attestation.tdx.runtime_log import joined_log
 from keyquorum_core.errors import KeyquorumError, MalformedError
-from tests.support.machines.soft_tpm import event_log
 from tests.support.vendors.intel_vendor import intel_vendor
+from tests.support.vendors.samples import FIRMWARE, TAGGED, binary
 from tests.support.vendors.vectors import vector
 
-FIRMWARE = event_log([(1, 4, None, bytes(4))], ["sha384"])
 DSTACK = b"\x01\0\0\x08:app-id:abc"
 LISTED = {
     "imr": 3,
@@ -22,12 +21,7 @@ LISTED = {
     "event": "app-id",
     "event_payload": "616263",
 }
-TAGGED = b"LEAA\x05\0\0\0a b c"
 INIT = b"INIT sha384/" + b"0" * 96
-
-
-def binary(index, measured=None):
-    return event_log([(index, 6, measured, TAGGED)], ["sha384"]).removeprefix(event_log([], ["sha384"]))
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import hashlib
 import io
-import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,61 +15,17 @@ from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import binding, encrypt_stream
-from keyquorum_core.job.manifest import open_opening, payload
-from keyquorum_core.release.answers import Answers
-from keyquorum_core.release.protocol import WINDOW_SECONDS, Leaf
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.coordinator.epochs import EpochRules
+from keyquorum_core.release.protocol import WINDOW_SECONDS
 from keyquorum_gpu_worker.coordinator.key_release import make_evidence, read_windows
 from keyquorum_gpu_worker.coordinator.transfer import ChunkSource
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.keys import JobKeys, wipe
+from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.plaintext import unpack
-from tests.support.fakes.fake_worker_service import FakeCluster, FakeJob
+from tests.support.fakes.fake_worker_service import FakeCluster
+from tests.support.jobs.releases import Release
 from tests.support.vendor import MEASUREMENT, development_chip
-
-
-class Release:
-    """A committee, a job, and the worker's part of one release, before the first answer."""
-
-    def __init__(self) -> None:
-        self.cluster = FakeCluster()
-        self.job: FakeJob = self.cluster.submit({"main.py": b""})
-        self.keys = JobKeys.generate("MLKEM768_X25519")
-        self.challenge = read_windows(self.cluster.windows(), self.cluster.roster, self.cluster.now())
-        sources = Collection([DevelopmentPlatform(development_chip(), MEASUREMENT)])
-        self.evidence = make_evidence(self.challenge, self.keys, sources)
-        self.document = EvidenceDocument.parse(self.evidence)
-        opening = open_opening(self.job.opening, self.cluster.owner.public, self.job.id)
-        self.documents = JobDocuments(
-            self.job.id, self.job.manifest, payload(self.job.manifest), opening, EpochRules(self.cluster.quorum)
-        )
-        self.answers = Answers(
-            self.documents.binding,
-            self.cluster.roster,
-            self.cluster.quorum,
-            self.keys.recipient,
-            "worker",
-            clock=time.time,
-            key_check=opening.key_check_bytes,
-            check_confirmed=opening.confirmed,
-        )
-        self.ask()
-        self.leaf = Leaf.parse(self.cluster.leaf(self.job, self.document, self.evidence))
-
-    def ask(self) -> None:
-        self.answers.ask(evidence=self.evidence, windows=self.challenge.windows.values())
-
-    def give(self, *names: str) -> None:
-        for name in names:
-            custodian = self.cluster.custodians[name]
-            share = self.cluster.share(custodian, self.job, self.leaf, self.document.hpke_key)
-            self.answers.take(share, b"")
-
-    def take(self, leaf: Leaf) -> None:
-        self.answers.take_leaf(leaf.to_bytes(), self.cluster.leaf_proof(leaf.to_bytes()))
 
 
 @pytest.fixture

@@ -1,0 +1,82 @@
+"""The defences that the search of kept changes removes."""
+
+from __future__ import annotations
+
+from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.release.approvals import Approvers
+from keyquorum_custodian.release.rights import Rights
+from keyquorum_custodian.release.slots import _oldest
+from keyquorum_custodian.transitions.kept import Kept
+from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
+from tests.explore.kept.search import FALSE, HIDDEN, STUCK, UNDONE
+
+ONCE, TWICE = "sign, continue, sign", "sign, sign, continue, sign|offer, continue, sign|offer|restart, sign"
+DEFENCES = {
+    # Each has the family, the promise that breaks, and the edit with its story.
+    "the log's own change restricts too": (
+        "revocations", HIDDEN, Changes.restricting, "[found, *kept]", "kept or [found]", "revoke alice, continue, sign"
+    ),
+    "a kept change restricts too": ("ciphers", UNDONE, Changes.restricting, "[found, *kept]", "[found]", ONCE),
+    "only a decided change ends it": ("ciphers", UNDONE, Changes.restricting, "self.decided_size", "MAX_INTEGER", ONCE),
+    "only a later change ends it": ("ciphers", UNDONE, Kept._is_new, "issued_at > since", "issued_at > 0", ONCE),
+    "a later change does end it": (
+        "ciphers", STUCK, Kept._is_new, "issued_at > since", "issued_at < 0", "3, continue"
+    ),
+    "the log can have it again": (
+        "ciphers", STUCK, Kept._supersedes, "index <= change.index", "False", "3, continue, offer, 1"
+    ),
+    "only a higher epoch ends a certificate": (
+        "certificates", UNDONE, Kept._is_new, "epoch > peek", "epoch != peek", "make epoch 4, continue, sign"
+    ),
+    "only a later time ends a time": (
+        "unlisted_grants", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False", "grant later, continue, sign"
+    ),
+    "a lost first push ends older grants": (
+        "unlisted_grants", UNDONE, Rights.require_grant, "restricting(topic)", "restricting(topic)[:1]",
+        "push another, continue, push",
+    ),
+    "a lost second push ends them for good": (
+        "unlisted_grants", UNDONE, Rights.require_grant, "has(replaced(", "newest(replaced(",
+        "push, push another, continue, push",
+    ),
+    "a lost revocation stops a withheld list": (
+        "services", UNDONE, Rights.require_service, "each.means != lists[0].means", "False", "withdraw, continue, sign"
+    ),
+    "only a refusal ends a refusal": (
+        "approvals", UNDONE, Kept._supersedes, "if kept.means.startswith(REFUSED)", "if False", "refuse, continue, sign"
+    ),
+    "only an erasure ends an erasure": ("erasures", UNDONE, Kept._supersedes, "== DESTROYED:", "== 0:", ONCE),
+    "another change can set the same mark": (
+        "transfers", STUCK, Kept._supersedes, "change.means == kept.means", "False", "accept, wait, continue, wait"
+    ),
+    "only a list with its entries ends a revocation": (
+        "revocations", UNDONE, Kept._supersedes, "if tag == _REVOKED", "if False", "revoke alice, continue, revoke bob"
+    ),
+    "each lost log counts": (
+        "revocations", UNDONE, Kept._load, ".append((change, number(since)))", "[:] = [(change, number(since))]",
+        "revoke alice, continue, revoke bob, continue",
+    ),
+    "documents restrict from the approval on": (
+        "revocations", UNDONE, Kept.keep, "listener()", "pass", "revoke alice, continue"
+    ),
+    "a decided document restricts beside the newest": (
+        "revocations", HIDDEN, LedgerDocuments.update, "(*newest, *decided)", "newest",
+        "revoke bob, continue, revoke alice, lift alice",
+    ),
+    "statements name what is held back": ("ciphers", FALSE, Kept._in_force, "if each is not None", "if False", ONCE),
+    # After a lost approval, its kept mark refuses too. So only a log that has lost none shows this defence.
+    "the log's own refusal counts": (
+        "approvals", FALSE, Approvers._in_force, "(approval.topic))", "(approval.topic)[1:])", "continue, refuse"
+    ),
+    "each digest of a data set counts": (
+        "unlisted_grants", HIDDEN, Rights.require_grant, "restricting(topic)", "restricting(topic)[-1:]",
+        "push, continue, sign",
+    ),
+    "each oldest epoch counts": ("ciphers", HIDDEN, _oldest, "restricting(topic)", "restricting(topic)[-1:]", ONCE),
+    "each erasure counts": ("erasures", HIDDEN, Changes.require_not_erased, "epoch)))", "epoch))[-1:])", ONCE),
+    "each certificate counts": (
+        "certificates", UNDONE, CeremonySeat.span, "(key_id)))", "(key_id))[:2])",
+        "make epoch 3, continue, make epoch 4, continue",
+    ),
+}  # fmt: skip

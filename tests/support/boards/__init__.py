@@ -1,0 +1,1 @@
+"""Scenes and attacks for clusters that were set up with a link."""

@@ -1,0 +1,75 @@
+"""A cluster with three operators that was set up with a link."""
+
+import shutil
+
+import pytest
+
+from keyquorum.cluster.files.keyfiles import unlock
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.keywrap import save_keys
+from keyquorum_core.joining.documents import MEMBERS, Document
+from keyquorum_custodian.enrolment import initialise
+from keyquorum_runtime.joining.memory import JoiningStore
+from tests.support.board import PASSPHRASE, Scene
+
+DAY = 86400
+OPERATORS = ("olga", "per", "quinn")
+
+
+def agree(scene, second="per", owners=("alice", "mallory"), **declared):
+    items = scene.apply(operators=scene.words(*OPERATORS), owners=scene.words(*owners), **declared)
+    return [scene.inbox(second).sign(each.digest) for each in items]
+
+
+def key_of(scene, name):
+    return unlock(scene.root / name / f"{name}.key.json", "operator", name, PASSPHRASE).identity
+
+
+def owners_at(scene, **options):
+    with scene.custodian("ch-1", **options) as node:
+        return sorted(node.owners.all().keys() - {"drill"})
+
+
+@pytest.fixture(scope="module")
+def founded(tmp_path_factory):
+    """A cluster with an id, and the same one under a roster without."""
+    root = tmp_path_factory.mktemp("hidden")
+    with pytest.MonkeyPatch.context() as patch:
+        for function in (initialise, save_keys):
+            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 20})
+        patch.setattr("keyquorum_runtime.system.process.harden", lambda: None)
+        with Scene(root / "called").serving() as scene:
+            scene.join("operator", "olga", "--first")
+            scene.coordinator("trust", scene.request("olga").words)
+            roles = {"operator": OPERATORS[1:], "custodian": ("ch-1", "de-1", "is-1"), "owner": ("alice", "mallory")}
+            for role, names in roles.items():
+                for name in names:
+                    scene.join(role, name)
+                    JoiningStore(scene.root / name).trust(scene.request("olga"))
+            scene.join("owner", "bob")
+        for name, declared in (("ledger", {"oldest_release": "0.3"}), ("older", {"oldest_release": "0.1"})):
+            with Scene(shutil.copytree(root / "called", root / name)).serving() as scene:
+                agree(scene, "quinn", classifications=["research", "medical"], **declared)
+                scene.deliver("ch-1")
+                assert bool(scene.board.register.roster.cluster_id) == (name == "ledger")
+        yield root
+
+
+@pytest.fixture
+def scene(founded, tmp_path, request):
+    source = founded / getattr(request, "param", "ledger")
+    with Scene(shutil.copytree(source, tmp_path / "scene")).serving() as scene:
+        yield scene
+
+
+both_rosters = pytest.mark.parametrize("scene", ["ledger", "older"], indirect=True)
+
+
+def stated_by(scene, monkeypatch):
+    """Inboxes get the ledger's newest changes as ch-1 has judged them."""
+    with scene.custodian("ch-1") as node:
+        topics = Topic(MEMBERS), Topic("policy"), Topic("policy", "coordinator")
+        found = [Document.peek(node.changes.newest(each).content) for each in topics]
+    monkeypatch.setattr(
+        "keyquorum.admin.inbox.decisions.newest_changes", lambda *_: {each.slot: each for each in found}
+    )

@@ -1,0 +1,57 @@
+"""A cluster before and after its first roster, behind a board that can lie."""
+
+import shutil
+import time
+
+import pytest
+
+from keyquorum.cluster.files.keyfiles import unlock
+from keyquorum_core.attestation.development import DevelopmentVendor
+from keyquorum_core.crypto.keywrap import save_keys
+from keyquorum_custodian.enrolment import initialise
+from keyquorum_runtime.joining.memory import JoiningStore
+from tests.support.board import PASSPHRASE, Scene
+from tests.support.vendor import known_rsa_keys
+
+MEMBERS = {"per": "operator", "alice": "owner", "gpu-1": "worker"} | dict.fromkeys(
+    ("ch-1", "de-1", "is-1"), "custodian"
+)
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory):
+    """Folders after the telephone calls (``called``), and after the first signatures (``founded``)."""
+    root = tmp_path_factory.mktemp("board")
+    with known_rsa_keys():
+        vendor = DevelopmentVendor.create(now=int(time.time()))
+    with pytest.MonkeyPatch.context() as patch:
+        for function in (initialise, save_keys):
+            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 20})
+        patch.setattr(DevelopmentVendor, "create", lambda now: vendor)
+        patch.setattr("keyquorum_runtime.system.process.harden", lambda: None)
+        with Scene(root / "founded").serving() as scene:
+            scene.join("operator", "olga", "--first")
+            scene.coordinator("trust", scene.request("olga").words)
+            for name, role in MEMBERS.items():
+                assert "operators are needed" in scene.join(role, name)
+                JoiningStore(scene.root / name).trust(scene.request("olga"))
+            shutil.copytree(scene.root, root / "called")
+            scene.agree()
+            scene.deliver("ch-1")
+        yield root
+
+
+@pytest.fixture
+def called(made, tmp_path):
+    with Scene(shutil.copytree(made / "called", tmp_path / "scene")).serving() as scene:
+        yield scene
+
+
+@pytest.fixture
+def founded(made, tmp_path):
+    with Scene(shutil.copytree(made / "founded", tmp_path / "scene")).serving() as scene:
+        yield scene
+
+
+def key_of(scene, name):
+    return unlock(scene.root / name / f"{name}.key.json", "operator", name, PASSPHRASE).identity

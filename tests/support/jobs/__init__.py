@@ -1,0 +1,1 @@
+"""Scenes and attacks for jobs and their workers."""

@@ -1,0 +1,52 @@
+"""Ciphers that stay open while the cluster changes."""
+
+import shutil
+from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_core.operators.roster import RELEASE
+from tests.support.custodian import build_committee
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster
+from tests.support.scenes.ceremony_scene import open_scene
+from tests.support.scenes.coordinator import Running
+
+FIVE = [("ch-1", "CH"), ("is-1", "IS"), ("no-1", "NO"), ("ch-2", "CH"), ("is-2", "IS")]
+LIARS, CUT = ("no-1", "is-2"), "ch-2"
+
+
+@pytest.fixture
+async def five(tmp_path, monkeypatch):
+    monkeypatch.setattr(Tending, "forever", AsyncMock())
+    async with open_scene(build_committee(tmp_path / "c", FIVE, {"at_least": 3}), tmp_path / "k") as made:
+        await made.generate()
+        async with connect(made) as client:
+            (await client.data_key("key-1", **ABOUT)).close()
+        await next_roster(made, oldest_release=RELEASE)
+        await made.generate("key-2")
+        yield made
+
+
+async def start(scene, names):
+    for name in names:
+        await scene.up(name)
+    scene.running = await Running.again(scene.running.config, scene.committee)
+    await scene.running.server.sequencer.writable()
+
+
+@asynccontextmanager
+async def hidden_from_one(scene):
+    """One honest custodian misses the block. Then the coordinator and the liars go on with it, on their old disks."""
+    folders = [scene.folder, *map(scene.committee.directory, LIARS)]
+    await scene.stop()
+    for each in folders:
+        shutil.copytree(each, f"{each}.old")
+    await start(scene, set(scene.committee.ids) - {CUT})
+    yield
+    await scene.stop()
+    for each in folders:
+        shutil.rmtree(each)
+        shutil.move(f"{each}.old", each)
+    await start(scene, [CUT, *LIARS])

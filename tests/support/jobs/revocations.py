@@ -1,0 +1,41 @@
+"""Revocation lists for a coordinator with fake custodians."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.fakes.fake_custodian import CLUSTER, FakeCommittee
+from tests.support.scenes.coordinator import Caller, Running
+
+
+def entry(target: str, subject: str, reason: str = "stolen") -> dict[str, object]:
+    return {"target": target, "subject": subject, "reason": reason, "at": int(time.time())}
+
+
+def signed(
+    running: Running,
+    version: int,
+    *revoked: dict[str, object],
+    lifted: tuple[dict[str, object], ...] = (),
+    signer: Identity | None = None,
+    **changes: Any,
+) -> bytes:
+    now = int(time.time())
+    members: dict[str, Any] = {
+        "cluster": CLUSTER,
+        "kind": "revocations",
+        "version": version,
+        "issued_at": now - 5,
+        "expires_at": now + 3600,
+        "body": {"revoked": list(revoked), "lifted": list(lifted)},
+    }
+    assert isinstance(running.committee, FakeCommittee)
+    return sign_bulletin(Bulletin(**(members | changes)), [signer or running.committee.operator])
+
+
+async def accept(operator: Caller, document: bytes) -> pb.RevocationsState:
+    return await operator.revocations.Accept(pb.AcceptRevocationsRequest(document=document))

@@ -1,0 +1,1 @@
+"""Scenes and attacks for keys, epochs and ceremonies."""

@@ -1,0 +1,1 @@
+"""Scenes and attacks for the ledger, its forks and its continuations."""

@@ -1,0 +1,168 @@
+"""Logs that continue a lost one, with or without its last changes."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.cluster import keys
+from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.epochs import epoch_topic, key_topic
+from keyquorum_core.changes.owners import Withdrawal
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.encoding.members import write_members
+from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs, old_key
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.roster import peek_roster
+from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_protos.v1.coordinator_pb2 import Key
+from tests.support.ceremonies import certificate_of
+from tests.support.custodian import build_committee
+from tests.support.renewing import renew
+from tests.support.scenes.changes import let_ledger_decide, owners_change, signed_statements
+from tests.support.scenes.restoring import all_say
+from tests.support.scenes.transitions import (
+    Clock,
+    approve,
+    asked,
+    continue_log,
+    enter_offers,
+    knowing_decided,
+    serving,
+    vouch,
+    withhold_decisions,
+)
+
+GRANT = "ab" * 16
+
+
+@pytest.fixture
+def committee(tmp_path):
+    made = build_committee(tmp_path, clock=Clock())
+    let_ledger_decide(made)
+    yield made
+    made.close()
+
+
+def withdrawal(committee, **members):
+    owner = committee.owner
+    value = Withdrawal(owner=owner.name, identity=owner.identity.public, **members)
+    return owners_change(committee, owner.identity, value)
+
+
+def revoke(committee):
+    change = withdrawal(committee, ends=(GRANT,), service="api")
+    committee.ledger.enter(change)
+    vouch(committee)
+    return change
+
+
+def last(log, size=-1):
+    return log.checkpoint(size).checkpoint
+
+
+def leave_out_last_change(committee, **how):
+    contents = committee.ledger.contents
+    *others, _ = (index for index, each in contents.items() if name_of(each).topic != ROSTER)
+    rosters = [index for index, each in contents.items() if name_of(each).topic == ROSTER]
+    lose_changes_after(committee, sorted([*others, *rosters]), **how)
+
+
+def lose_changes_after(committee, earlier, *, decided=True):
+    continue_log(committee, last(committee.ledger), earlier)
+    if not decided:
+        withhold_decisions(committee)
+    vouch(committee)
+    for node in committee.nodes.values():
+        approve(node, "continuation")
+    assert not vouch(committee)
+
+
+def shown(committee, certificate, note_end=lambda *_: None):
+    """The state that a client gives this epoch, if the coordinator calls it active."""
+    roster, plan = committee.roster, certificate.plan
+    found = keys.record_of(Key(key_id=plan.key_id, epoch=plan.epoch, state="active"), certificate)
+    topics = key_topic(plan.key_id), epoch_topic(plan.key_id, plan.epoch), old_key(plan.key_id)
+    tags, names = tuple(sorted(each.tag for each in topics)), (plan.key_id, f"{plan.key_id}/{plan.epoch}")
+    question = Question("ab" * 16, tags, (certificate.digest,), keys=names)
+    statements = Statements(roster, question, signed_statements(committee, question), {})
+    profile = SimpleNamespace(quorum=roster.quorum_of(), roster_of=lambda _: roster)
+    profile.has_ended, profile.note_end = lambda *_: False, note_end
+    return keys._as_stated(found, statements, profile)[0].state
+
+
+def continue_with(committee, changes, *, entered=True):
+    """Continue the log with only these changes. Every admin who is asked approves."""
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, changes, entered=entered)
+    vouch(committee)
+    for node in committee.nodes.values():
+        if asked(node, "continuation"):
+            approve(node, "continuation")
+    assert not vouch(committee)
+
+
+def import_in_fork(c, fork, stolen, entry):
+    roster, now = c.roster, int(c.clock())
+    for name, identity in stolen.items():
+        body = write_members(OldEpochs(name, roster.digest, (entry,)))
+        change = Bulletin(roster.cluster, KIND, 1, now, now + 1, body, cluster_id=roster.cluster_id)
+        fork.enter(sign_bulletin(change, [identity]))
+    vouch(c, ["ch-1"], keys=stolen, log=fork)
+    assert c.nodes["ch-1"].changes.has(IMPORTED)
+
+
+def bring_back(c, disk):
+    """Continue the real log, with the disk on which ch-1 has read the fork."""
+    c.close()
+    for each in c.directory("ch-1").glob("keystore*"):
+        each.unlink()
+    moved = [each.rename(c.directory("ch-1") / each.name) for each in disk.glob("keystore*")]
+    assert moved
+    c.roster = peek_roster(c.roster_envelope)
+    continue_with(c, c.ledger.contents)
+
+
+def show_false_log(c, before, contents, name="ch-1"):
+    """Only this custodian reads a log that goes back to the changes ``before``. Returns the real log."""
+    real = c.ledger
+    real.enter(c.roster_envelope)
+    continue_log(c, last(real, real.size - 1), before, entered=False)
+    vouch(c, [name])
+    c.nodes[name].reader.require_complete()
+    for each in contents:
+        c.ledger.enter(each)
+    vouch(c, [name])
+    return real
+
+
+def continue_real_log(c, real, monkeypatch, name="ch-1"):
+    """The admins approve what they must, and the custodian returns."""
+    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+    real.signer, c.ledger = c.ledger.signer, real
+    real.enter(c.roster_envelope)
+    continue_log(c, last(real), real.contents)
+    vouch(c)
+    node = c.nodes[name]
+    if node.restore_state.restored:
+        nonce, _ = node.restoration.challenge()
+        node.restoration.vouch(nonce, all_say(c, name, nonce))
+    vouch(c)
+    assert name in serving(c)
+    return node
+
+
+def false_lists(c, number):
+    """An import that calls this epoch erased. The attacker takes each key after the one before it is replaced."""
+    first, now, lists = c.roster, int(c.clock()), []
+    entry = f"key-1/{number}/{certificate_of(c, 'key-1', number)[1].digest}"
+    for name in c.ids:
+        body = write_members(OldEpochs(name, first.digest, (entry,)))
+        change = Bulletin(first.cluster, KIND, 1, now, now + 1, body, cluster_id=first.cluster_id)
+        lists.append(sign_bulletin(change, [c.nodes[name].identity]))
+        renew(c, name)
+        c.ledger.enter(c.roster_envelope)
+        enter_offers(c, name)
+        assert not vouch(c)
+        assert knowing_decided(c, c.roster_envelope) == set(c.ids)
+    return lists

@@ -1,0 +1,105 @@
+"""Clients that ask custodians of two histories."""
+
+import asyncio
+import os
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock, patch
+
+from keyquorum.cluster.changes import Changes
+from keyquorum_core.changes import waiting
+from keyquorum_core.changes.rules import name_of
+from keyquorum_protos.v1.changes_pb2 import StateResponse
+from keyquorum_runtime.rpc.changes import read_question
+from tests.support.logs.revocations import Coordinator
+from tests.support.rights.sessions import session_of
+from tests.support.scenes.changes import signed_statements
+from tests.support.scenes.transfers import PERIOD
+from tests.support.scenes.transitions import add_witness, enter_offers, next_roster, vouch
+
+run = asyncio.run
+
+
+class Liar(Coordinator):
+    """Questions go through the real client, with its warnings."""
+
+    def changes(self):
+        async def answer(_, request):
+            known = {name_of(each).digest: each for each in self.committee.ledger.contents.values()}
+            statements = signed_statements(self.committee, read_question(request.question), self.names)
+            return StateResponse(statements=statements, contents=known)
+
+        connection = SimpleNamespace(channel=Mock(), unary=answer, clock=self.committee.clock)
+        made = Changes(
+            connection,
+            SimpleNamespace(
+                roster=self.committee.roster, gap_after=lambda: 0, follow_file=lambda: None, state_dir=Path(os.devnull)
+            ),
+        )
+        made.enter = self.enter
+        return made
+
+    def session(self, keys):
+        made = self.listing(keys)._session
+        made.changes, made.unlocked = lambda *_: self.changes(), AsyncMock(return_value=keys)
+        return made
+
+
+def witnessed(own):
+    committee = own.committee
+    next_roster(committee, witnesses=(add_witness(committee),))
+    vouch(committee, keys=["w1"])
+    enter_offers(committee, *committee.ids)
+    vouch(committee, keys=["w1"])
+    own.node = committee.nodes["ch-1"]
+    return committee, Liar(committee)
+
+
+def fork(committee, liar):
+    """The second (honest) and third (corrupt) custodian see a fork. The witness never does."""
+    main, liar.names = committee.ledger, list(committee.ids[1:])
+    committee.ledger = main.fork(main.size)
+
+
+class TwoQuorums:
+    """The first custodian is honest and behind. The third is corrupt, and sides with it if ``is_stale`` says so."""
+
+    def __init__(self, scene):
+        self.scene = scene
+        self.committee, self.liar = witnessed(scene)
+        self.is_stale = lambda topics, contents: False
+
+    def decides(self, *contents):
+        for each in contents:
+            self.committee.ledger.enter(each)
+        vouch(self.committee, self.committee.ids[1:], ["w1"])
+
+    def ends(self, *transfers):
+        self.committee.clock.now += PERIOD
+        self.decides(*(word for each in transfers for word in self.scene.words_for(each)))
+        for each in transfers:
+            marks = [node.changes.newest(waiting.topic(name_of(each).digest)) for node in self.committee.nodes.values()]
+            assert [mark.means == waiting.OVER for mark in marks] == [False, True, True]
+
+    def session(self, keys, header):
+        made = session_of(self.scene, keys, header)
+        made.changes = lambda _: self._changes()
+        return made
+
+    def _changes(self):
+        changes, nodes = self.liar.changes(), self.committee.nodes
+        (behind, honest, corrupt), ask = self.committee.ids, changes.ask
+
+        async def routed(topics, digests=(), *, contents=False):
+            side = behind if self.is_stale(topics, contents) else honest
+            self.liar.names = [side, corrupt]
+            with patch.object(nodes[corrupt].changes, "states_of", nodes[side].changes.states_of):
+                return await ask(topics, digests, contents=contents)
+
+        async def entered(content, *, restricts=False):
+            self.liar.names = [honest, corrupt]
+            self.decides(content)
+            return await self.liar.enter(content, restricts=restricts)
+
+        changes.ask, changes.enter = routed, entered
+        return changes

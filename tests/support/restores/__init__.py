@@ -1,0 +1,1 @@
+"""Scenes in which machines come back from backups."""

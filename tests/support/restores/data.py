@@ -1,0 +1,140 @@
+"""A running cluster whose coordinator is restored from an older backup."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import time
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.admin.operators.revocations import successor
+from keyquorum_coordinator.data import catalogue, header_copies
+from keyquorum_coordinator.data.header_copies import HeaderCopies
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.changes.statement import TopicState
+from keyquorum_core.revocations import Revocation
+from keyquorum_custodian.server.calls import ledger_copies
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.ceremonies import approve, order
+from tests.support.keys.held_requests import rotate
+from tests.support.keys.live_cluster import connect
+from tests.support.rights.stored_data import seal
+from tests.support.scenes.ceremony_scene import CeremonyScene
+from tests.support.scenes.coordinator import Running
+
+
+def backed_up(scene):
+    """Returns the call that restarts the coordinator with its present job database."""
+    config = scene.running.config
+    with contextlib.closing(sqlite3.connect(path := config.path(config.database))) as database:
+        saved = database.serialize()
+
+    async def restore():
+        await scene.running.stop()
+        for each in path.parent.glob(f"{path.name}-*"):
+            each.unlink()
+        path.write_bytes(saved)
+        scene.running = await Running.again(config, scene.committee)
+
+    return restore
+
+
+async def next_list(scene, client, subject, *, lift=False):
+    held, now = await client.revocations(), int(time.time())
+    how = {"lift": lift, "signers": [scene.committee.operator.identity], "lineage": held.lineage}
+    entry = Revocation("owner", subject, "a reason", now)
+    return successor(held.document, "demo", entry, now=now, expires_at=now + 9999, **how)[1]
+
+
+@pytest.fixture
+async def moved(scene, tmp_path):
+    """The data set ``d`` has epoch 2 in the backup, and 3 now."""
+    await rotate(scene)
+    async with connect(scene) as client:
+        digest = (await client.data_push(seal(scene, await client.key_export("key-1"), tmp_path))).digest
+        restore = backed_up(scene)
+        await rotate(scene)
+        await client.data_rewrap("d")
+    copies = Path(scene.running.config.store_place, "headers", digest)
+    return SimpleNamespace(restore=restore, digest=digest, copies=copies)
+
+
+async def stored_epoch(scene, moved):
+    return (await scene.running.server.database.read(partial(catalogue.header_of, moved.digest))).epoch
+
+
+async def restore(scene, moved):
+    await moved.restore()
+    scene.operator = scene.running.caller("operator", "olga")
+    await scene.running.server.sequencer.writable()
+    for name in scene.committee.ids:
+        await scene.probe(name)
+    await scene.running.server.tending._learning.learn()
+
+
+async def recover(scene):
+    server = scene.running.server
+    return await HeaderCopies(server.database, server._objects).recover(server._check_copy)
+
+
+@pytest.fixture(autouse=True)
+def without_timers(monkeypatch):
+    monkeypatch.setattr(header_copies, "_LOOK_SECONDS", 3600)
+    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
+
+
+async def pushed(scene, folder):
+    """The data set ``d`` has epoch 2, also in the backup. The newest epoch is 3."""
+    await rotate(scene)
+    async with connect(scene) as alice:
+        digest = (await alice.data_push(seal(scene, await alice.key_export("key-1"), folder))).digest
+    backup = SimpleNamespace(restore=backed_up(scene), digest=digest)
+    await rotate(scene)
+    return backup
+
+
+async def opened(connecting, folder):
+    async with connecting as client:
+        await client.data_pull("d", folder / "pulled.kqs")
+        await client.decrypt(folder / "pulled.kqs", folder / "opened")
+    return (folder / "opened").read_text()
+
+
+@pytest.fixture
+async def lost(scene, moved):
+    """Only the object store has the data set."""
+    await scene.running.server.database.write(partial(catalogue.forget, moved.digest))
+    return moved
+
+
+def objects(scene, digest):
+    return {
+        each for each in Path(scene.running.config.store_place).rglob("*") if digest in str(each) and each.is_file()
+    }
+
+
+def lie(scene, patch, topics, *, one_away=False):
+    """The first custodian signs these meanings. With ``one_away``, the second one gives no valid answer."""
+    state, (liar, away, _) = ledger_copies.state, scene.committee.ids
+    false = {each.tag: TopicState(each.tag, *["ab" * 32 if means else "", means] * 2) for each, means in topics.items()}
+
+    def stated(node, question):
+        true = state(node, question)
+        if node.config.id == liar:
+            return replace(true, topics=tuple(false.get(each.tag, each) for each in true.topics))
+        return replace(true, nonce="0" * 32) if one_away and node.config.id == away else true
+
+    patch.setattr(ledger_copies, "state", stated)
+
+
+async def _destroy(scene: CeremonyScene, epoch: int) -> list[pb.CeremonyEvent]:
+    """Each custodian's admin has approved when the coordinator asks."""
+    plan = await scene.plan(Kind.DESTROY, epoch=epoch)
+    for name in scene.committee.ids:
+        approve(scene.committee, name, order(scene.committee, plan))
+    return await scene.run(plan)

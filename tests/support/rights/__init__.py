@@ -1,0 +1,1 @@
+"""Scenes and attacks for owners, teams, grants and services."""

@@ -1,0 +1,93 @@
+"""Client sessions that talk to custodians without servers."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from keyquorum.admin.transfers import TransferMethods
+from keyquorum.data.store import Store
+from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.errors import RefusedError
+from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
+from keyquorum_runtime.rpc.claimed import as_claimed
+from tests.support.scenes.changes import ask, enter, signed_statements
+from tests.support.scenes.transfers import Scene
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory):
+    made = Scene(tmp_path_factory.mktemp("unwanted") / "cluster")
+    made.eve = made.admit("eve")
+    made.transfer(made.eve, made.hospital, name="eve")
+    yield made
+    made.committee.close()
+
+
+def session_of(scene, keys, stored):
+    """The custodians are real, and the coordinator answers each call with the header ``stored``."""
+
+    def content(stated):
+        return {name_of(each).digest: each for each in scene.committee.ledger.contents.values()}[stated.digest]
+
+    async def read(topics, contents=False):
+        return SimpleNamespace(statements=ask(scene.committee, topics), content=content)
+
+    async def asked(topics, changes):
+        return SimpleNamespace(statements=ask(scene.committee, topics, changes))
+
+    async def entered(change, restricts):
+        enter(scene.committee, change)
+        return Confirmation(Outcome.IN_FORCE, {}, applied=True)
+
+    answer = as_claimed(StoredDataSet(header=stored.encoded))
+    connection = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer), changing=asyncio.Lock())
+    return SimpleNamespace(
+        connection=lambda role: connection,
+        profile=SimpleNamespace(
+            roster=scene.committee.roster, principal=lambda role: SimpleNamespace(name=keys.name, actor="")
+        ),
+        clock=scene.committee.clock,
+        unlocked=AsyncMock(return_value=keys),
+        inherited=set(),
+        changes=lambda role: SimpleNamespace(read=read, ask=asked, enter=entered),
+    )
+
+
+def listing_of(scene, keys):
+    return asyncio.run(ServiceListing.of(session_of(scene, keys, scene.header)))
+
+
+def pushes(scene, keys, name):
+    asyncio.run(listing_of(scene, keys).name(scene.sealed(keys, name=name)))
+
+
+def by_name(scene, keys, sent):
+    """What a client says if the coordinator sends this data set for its name."""
+    try:
+        asyncio.run(Store(session_of(scene, keys, sent)).meant("scans"))
+    except RefusedError as error:
+        return error.reason
+    return "ok"
+
+
+def client(committee, names):
+    def reading(question):
+        contents = {name_of(each).digest: each for each in committee.ledger.contents.values()}
+        found = Statements(committee.roster, question, signed_statements(committee, question, names), {})
+        return SimpleNamespace(statements=found, content=lambda stated: contents[stated.digest])
+
+    async def read(topics, changes=(), contents=False):
+        return reading(Question("0" * 32, tuple(sorted(each.tag for each in topics)), tuple(changes)))
+
+    async def about_owner(name):
+        return reading(Question("0" * 32, owner=name))
+
+    changes = SimpleNamespace(read=read, ask=read, about_owner=about_owner)
+    return TransferMethods(
+        SimpleNamespace(changes=lambda _: changes, profile=SimpleNamespace(operator=None, owner=None))
+    )
