@@ -21,8 +21,8 @@ from hypothesis import HealthCheck, settings
 
 from keyquorum_runtime.listeners import ports
 from tests.support.processes.distribution import ByCluster
-from tests.support.processes.sampling import left_out, read_limits
 
+pytest_plugins = ["tests.tiers"]
 collect_ignore = ["interop", "platform"]  # they run only if they are named: make test-interop, make test-platform
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -46,18 +46,6 @@ def _ports_in_turn() -> Callable[[int], int]:
 
 
 ports._draw = _ports_in_turn()
-
-
-def pytest_addoption(parser):
-    parser.addoption("--sample", action="store_true", help="run only some cases of the tests in tests/sampled.txt")
-
-
-def pytest_collection_modifyitems(config, items):
-    if config.getoption("sample"):
-        running = (each for each in items if not any(mark.args[0] for mark in each.iter_markers("skipif")))
-        ids = left_out([each.nodeid for each in running], read_limits())
-        config.hook.pytest_deselected(items=[each for each in items if each.nodeid in ids])
-        items[:] = [each for each in items if each.nodeid not in ids]
 
 
 def pytest_xdist_make_scheduler(config, log):

@@ -19,8 +19,8 @@ from tests.support.outside.deployment import ROOT, THREE, tool, write_job
 from tests.support.samples.admission import CONFIG
 from tests.support.samples.certificates import certificate
 
-FOLDER = os.environ.get("KEYQUORUM_IMAGES", "")
-pytestmark = [pytest.mark.skipif(not FOLDER, reason="run make test-images"), pytest.mark.timeout(3600)]
+FOLDER = Path(__file__).parents[2] / "dist/images"
+pytestmark = [pytest.mark.images, pytest.mark.timeout(3600)]
 CONTAINER = """
 root=$1 folder=$2 target=$3; shift 3
 mkdir -p "$root$target"

@@ -6,7 +6,6 @@ longer stories.
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -51,8 +50,6 @@ NEEDED = {
 }
 """For each exception, a story that needs it."""
 
-longer = pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
-
 
 @pytest.fixture(scope="module")
 def unchanged():
@@ -65,11 +62,15 @@ def unchanged():
         yield found
 
 
-@pytest.mark.parametrize(("rule", "story"), [*QUICK, *(pytest.param(*each, marks=longer) for each in DEEP)])
+@pytest.mark.sampled(3, part="explore")
+@pytest.mark.parametrize(
+    ("rule", "story"), [*QUICK, *(pytest.param(*each, marks=pytest.mark.explore) for each in DEEP)]
+)
 def test_no_story_breaks_a_promise(unchanged, rule, story):
     print(unchanged[rule].run(story), "states")
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("name", DEFENCES)
 def test_without_a_defence_the_search_finds_an_attack(unchanged, monkeypatch, name):
     defence = DEFENCES[name]
@@ -80,6 +81,7 @@ def test_without_a_defence_the_search_finds_an_attack(unchanged, monkeypatch, na
     print(found.value)
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("limit", LIMITS)
 def test_each_exception_is_needed_and_is_a_stated_limit(unchanged, limit):
     assert f"- **{limit}" in (Path(__file__).parents[2] / "docs/reference/limits.md").read_text()

@@ -7,7 +7,6 @@ longer searches.
 from __future__ import annotations
 
 import dataclasses
-import os
 import shutil
 
 import pytest
@@ -34,7 +33,6 @@ from tests.support.scenes.promises import open_committee
 
 HOURLY = KeyPolicy(rotate_after_seconds=3600, retain_seconds=600)
 CORRUPT = "is-1"
-longer = pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
 
 
 @pytest.fixture
@@ -95,13 +93,14 @@ def search(committee, numbers, *, repair=False, roster=False):
     return Search([machine for name, machine in machines.items() if name != CORRUPT], moves, written)
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize(
     ("numbers", "options", "least"),
     [
         ((2, 2), {"repair": True}, 10_000),
         ((2,), {"repair": True, "roster": True}, 1000),
-        pytest.param((2, 3), {"repair": True}, 25_000, marks=longer),
-        pytest.param((2, 3), {"repair": True, "roster": True}, 50_000, marks=longer),
+        pytest.param((2, 3), {"repair": True}, 25_000, marks=pytest.mark.explore),
+        pytest.param((2, 3), {"repair": True, "roster": True}, 50_000, marks=pytest.mark.explore),
     ],
     ids=["two ceremonies and a repair", "a ceremony, a repair, a roster", "two numbers", "all of it"],
 )
@@ -130,7 +129,9 @@ def search_with_restores(committee, made_after):
 
 
 @pytest.mark.parametrize(
-    ("made_after", "least"), [((0, 2), 1000), pytest.param((0, 1, 2), 1500, marks=longer)], ids=["twice", "three times"]
+    ("made_after", "least"),
+    [((0, 2), 1000), pytest.param((0, 1, 2), 1500, marks=pytest.mark.explore)],
+    ids=["twice", "three times"],
 )
 def test_no_order_of_losses_and_returns_breaks_a_promise(committee, made_after, least):
     assert search_with_restores(committee, made_after).run() > least

@@ -5,8 +5,6 @@ When a defence is removed, the search must find a fault. ``make explore`` tries 
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
 from keyquorum_custodian.ceremonies.destroy import Destroying
@@ -22,9 +20,6 @@ from tests.explore.kept.search import Broken, Search
 DEEP = ["sign, sign, continue, sign|offer", "sign, continue, sign|offer, continue"]
 
 
-longer = pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
-
-
 @pytest.fixture(scope="module")
 def families():
     with pytest.MonkeyPatch.context() as patch:
@@ -32,6 +27,7 @@ def families():
         yield {name: make() for name, make in FAMILIES.items()}
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("family", FAMILIES)
 def test_no_story_breaks_a_promise(families, family):
     search = Search(families[family])
@@ -45,7 +41,8 @@ def test_only_marks_outlast_a_push_of_the_older_digest(families, before):
     Search(families["unlisted_grants"]).run(f"{before}push another, continue, push")
 
 
-@longer
+@pytest.mark.sampled(3, part="explore")
+@pytest.mark.explore
 @pytest.mark.parametrize("family", FAMILIES)
 def test_no_longer_story_breaks_a_promise(families, family):
     search = Search(families[family])
@@ -54,6 +51,7 @@ def test_no_longer_story_breaks_a_promise(families, family):
         search.sample(story, 400)
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("name", DEFENCES)
 def test_without_a_defence_the_search_finds_a_fault(families, monkeypatch, name):
     family, promise, *edit = DEFENCES[name]
@@ -70,6 +68,7 @@ def test_no_order_of_notices_erases_an_epoch_that_its_owner_keeps(families):
     assert notices.search()
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize(
     ("promise", "edit"),
     [

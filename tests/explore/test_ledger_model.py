@@ -5,8 +5,6 @@ This is promise G9. When a defence is removed, the search must find an attack. `
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
 from keyquorum_core.changes.agreement import Outcome
@@ -47,17 +45,16 @@ LONGER = {
 }
 ONE_LEAF = Story(GRANTED, (Leaf.WITHDRAWAL,), continuation=True)
 
-longer = pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
-
 
 def _cases():
     for rule, cluster in CLUSTERS.items():
         yield pytest.param(cluster, ONE_LEAF, id=f"short continuation, {rule}")
         for name, story in (STORIES | LONGER).items():
             slow = name in LONGER or (story.continuation and cluster is not THREE)
-            yield pytest.param(cluster, story, id=f"{name}, {rule}", marks=[longer] if slow else [])
+            yield pytest.param(cluster, story, id=f"{name}, {rule}", marks=[pytest.mark.explore] if slow else [])
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize(("cluster", "story"), list(_cases()))
 def test_no_order_of_events_breaks_a_promise(cluster, story):
     search = LedgerSearch(cluster, story)
@@ -104,6 +101,7 @@ ATTACKS = [
 ]
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize(
     ("promise", "defence", "cluster", "story"),
     ATTACKS,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.explore.cases_of_rosters import FIVE, THREE, WITNESSED, longer
+from tests.explore.cases_of_rosters import FIVE, THREE, WITNESSED
 from tests.explore.rosters.adapter import Rules
 from tests.explore.rosters.chains import first_roster
 from tests.explore.rosters.moving import attacks
@@ -72,13 +72,15 @@ def _cases():
     for last in (*telling, *twice):
         yield pytest.param(lambda last=last: [last], id=last.title)
     for last in LONG:
-        yield pytest.param(lambda last=last: [last], id=last.title, marks=longer)
+        yield pytest.param(lambda last=last: [last], id=last.title, marks=pytest.mark.explore)
     for first in (THREE, WITNESSED, FIVE, FIVE_WITNESSED):
         yield pytest.param(lambda first=first: first.chains(1), id=f"{first.title}, one step")
-        yield pytest.param(first.double_steps, id=f"{first.title}, two steps at once", marks=longer)
+        yield pytest.param(first.double_steps, id=f"{first.title}, two steps at once", marks=pytest.mark.explore)
         for link in first.chains(1, ["continue"]):
             if link is not first:
-                yield pytest.param(lambda link=link: link.chains(1), id=f"{link.title}, and one more", marks=longer)
+                yield pytest.param(
+                    lambda link=link: link.chains(1), id=f"{link.title}, and one more", marks=pytest.mark.explore
+                )
 
 
 @pytest.mark.parametrize("chains", list(_cases()))

@@ -4,7 +4,6 @@ The search is about the operators' list. Whole custodians then run short stories
 grant. ``make explore`` has more losses, and all of these stories.
 """
 
-import os
 from itertools import permutations
 
 import pytest
@@ -26,17 +25,16 @@ from tests.support.scenes import restoring
 from tests.support.scenes.changes import show
 from tests.support.scenes.transitions import DAY, approve, asked, enter_offers, next_roster, vouch
 
-longer = pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
-
 
 def cases(quick, deep):
-    return [*quick, *(pytest.param(each, marks=longer) for each in deep if each not in quick)]
+    return [*quick, *(pytest.param(each, marks=pytest.mark.explore) for each in deep if each not in quick)]
 
 
 def attack(search):
     return next((story for world, story in search.worlds() if broken(world)), None)
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("cluster", cases([(2, 1, 2, 2)], [(2, 1, 2, 4), (3, 0, 2, 2), (3, 2, 3, 2)]), ids=str)
 def test_no_order_of_events_brings_back_a_revoked_owner(monkeypatch, cluster):
     stand_in(monkeypatch)
@@ -71,6 +69,7 @@ DEFENCES = {
 }
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("defence", DEFENCES)
 def test_without_a_defence_the_search_finds_an_attack(monkeypatch, defence):
     stand_in(monkeypatch)
@@ -168,6 +167,7 @@ class Story:
         return found
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("events", cases(QUICK, STORIES))
 def test_whole_custodians_never_serve_a_revoked_grant_and_return_to_service(tmp_path, request, events):
     story = Story(tmp_path / "cluster")

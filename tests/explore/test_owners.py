@@ -5,7 +5,6 @@ When a defence is removed, the search must find a fault. ``make explore`` tries 
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from contextlib import closing
 
@@ -28,7 +27,8 @@ def test_no_story_breaks_a_promise(kind):
     assert search(kind, range(30))["inherited rights ended"]
 
 
-@pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
+@pytest.mark.sampled(3, part="explore")
+@pytest.mark.explore
 @pytest.mark.parametrize("first", range(0, 1000, 100))
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_longer_story_breaks_a_promise(kind, first):
@@ -81,12 +81,14 @@ async def test_an_heirs_push_takes_the_name_from_what_release_0_2_has_pushed_for
         assert await story.meanings() == {("bob", 1)}
 
 
-@pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
+@pytest.mark.sampled(3, part="explore")
+@pytest.mark.explore
 @pytest.mark.parametrize("succession", names.SUCCESSIONS)
 async def test_no_short_story_gives_a_name_a_wrong_meaning(succession):
     assert [each async for each in names.faults(succession, 4)] == []
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("name", DEFENCES)
 def test_without_a_defence_the_search_finds_a_fault(monkeypatch, name):
     first, *edit = DEFENCES[name]

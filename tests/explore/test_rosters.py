@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from tests.explore.cases_of_rosters import FIVE, THREE, WITNESSED, longer
+from tests.explore.cases_of_rosters import FIVE, THREE, WITNESSED
 from tests.explore.rosters.adapter import Memory, Rules, Shown, checks, leaf_of
 from tests.explore.rosters.chains import Link, first_roster
 from tests.explore.rosters.forks import Attack, Harm, attacks
@@ -71,7 +71,7 @@ def first_attack(rules: Rules, chains: Iterable[Link]) -> Attack | None:
 def _cases():
     yield pytest.param(lambda: TELLING, id="telling chains")
     for first in FIRST:
-        slow = [] if first in (THREE, WITNESSED) else [longer]
+        slow = [] if first in (THREE, WITNESSED) else [pytest.mark.explore]
         yield pytest.param(lambda first=first: first.chains(1), id=f"{first.title}, one step")
         yield pytest.param(first.double_steps, id=f"{first.title}, two steps at once", marks=slow)
         yield pytest.param(lambda first=first: first.chains(2), id=f"{first.title}, two steps", marks=slow)
@@ -80,16 +80,20 @@ def _cases():
             if step.split()[0] not in MINOR:
                 link = first.then(step)
                 yield pytest.param(
-                    lambda link=link: link.chains(2, MINOR), id=f"{link.title}, and two more steps", marks=longer
+                    lambda link=link: link.chains(2, MINOR),
+                    id=f"{link.title}, and two more steps",
+                    marks=pytest.mark.explore,
                 )
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("chains", list(_cases()))
 def test_no_chain_of_rosters_gives_two_histories(rules, chains):
     if found := first_attack(rules, chains()):
         pytest.fail(str(found))
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("check", [each for each in checks() if not any(part in each for part in OTHER_CHECKS)])
 def test_without_a_check_the_search_finds_an_attack(check):
     found = first_attack(Rules(without=check), TELLING)
@@ -97,11 +101,13 @@ def test_without_a_check_the_search_finds_an_attack(check):
     print(found)
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("part", OTHER_CHECKS)
 def test_each_other_check_exists(part):
     assert sum(part in each for each in checks()) == 1
 
 
+@pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("first", FIRST, ids=lambda first: first.title)
 def test_every_custodian_serves_again_whatever_it_remembers(first):
     """After a fork, the further roster is a continuation. Without one, only the stated limit needs it."""

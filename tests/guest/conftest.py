@@ -16,8 +16,6 @@ from deploy.images.role_files import ROOT
 
 @pytest.fixture(scope="session")
 def archive():
-    if not os.environ.get("KEYQUORUM_GUEST"):
-        pytest.skip("builds and boots take minutes: run `make guest-test`")
     return Archive(ROOT / "build/guest-cache")
 
 

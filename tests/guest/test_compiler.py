@@ -1,8 +1,12 @@
 """The NVIDIA variant can build Python modules, as Triton and ``torch.compile`` do. This needs no installer."""
 
+import pytest
+
 from deploy.guest.nvidia import add_packages
 from deploy.guest.packages import pinned
 from deploy.guest.toolbox import run_inside
+
+pytestmark = pytest.mark.guest
 
 SOURCE = """#include <Python.h>
 #include <omp.h>

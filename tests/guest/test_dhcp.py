@@ -4,9 +4,13 @@ import shlex
 import shutil
 import subprocess
 
+import pytest
+
 from deploy.guest.packages import pinned
 from deploy.images.role_files import ROOT
 from keyquorum_gpu_worker.guest.network import LEASE_SCRIPT, dhcp_client
+
+pytestmark = pytest.mark.guest
 
 # Like Google Cloud's lease, the network does not contain the router. The guest must ignore the last four options.
 SERVER = """

@@ -6,7 +6,6 @@ import contextlib
 import hashlib
 import json
 import lzma
-import os
 import shutil
 import socket
 import subprocess
@@ -19,6 +18,8 @@ from deploy.guest.binding import kernel_arguments
 from deploy.guest.build import _CMDLINE
 from deploy.guest.packages import Archive, pinned
 from deploy.images.role_files import ROOT
+
+pytestmark = pytest.mark.guest
 
 SECRET = "patient-0815"
 # Without a stack, the program crashes. The last line stands for a panic, which the host can cause with a failing disk.
@@ -36,8 +37,8 @@ def module(folder, name):
 
 @pytest.fixture(scope="module")
 def image(tmp_path_factory):
-    if not os.environ.get("KEYQUORUM_GUEST") or not shutil.which("mksquashfs"):
-        pytest.skip("needs KEYQUORUM_GUEST=1, QEMU and squashfs-tools")
+    if not shutil.which("mksquashfs"):
+        pytest.skip("needs QEMU and squashfs-tools")
     folder = tmp_path_factory.mktemp("image")
     wanted = {path: pin for path, pin in pinned("root", "tools").items() if "busybox" in path or "linux-image" in path}
     Archive(ROOT / "build/guest-cache").unpack(wanted, folder)

@@ -1,7 +1,6 @@
 """The worker's network code on the kernel's WireGuard, in the guest image. The guest has no network card."""
 
 import lzma
-import os
 import shutil
 from pathlib import Path
 
@@ -15,9 +14,7 @@ from deploy.images.role_files import ROOT
 from keyquorum_gpu_worker.guest.disks import ROOT_NAME
 
 pytestmark = [
-    pytest.mark.skipif(
-        not (os.environ.get("KEYQUORUM_SOAK") or os.environ.get("KEYQUORUM_GUEST")), reason="minutes: make soak"
-    ),
+    pytest.mark.guest,
     pytest.mark.skipif(not shutil.which("qemu-system-x86_64"), reason="this needs qemu-system-x86"),
     pytest.mark.timeout(3600),
 ]

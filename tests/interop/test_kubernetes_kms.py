@@ -1,6 +1,5 @@
 """The gateway as the KMS v2 plugin of a real API server."""
 
-import os
 import time
 from base64 import b64decode
 from contextlib import contextmanager
@@ -88,7 +87,7 @@ def test_secrets_stay_readable_through_a_rotation_and_restarts(tmp_path):
             assert b"etcd:v2" in in_etcd(kubernetes, "old")
 
 
-@pytest.mark.skipif("KEYQUORUM_SOAK" not in os.environ, reason="the API server keeps its key for three minutes")
+@pytest.mark.soak
 def test_a_refusal_stops_writes_but_not_the_reads_of_a_running_api_server(tmp_path):
     with started(tmp_path) as (kubernetes, cluster, _), kubernetes.api_server(ENCRYPTED):
         write(kubernetes, "old")

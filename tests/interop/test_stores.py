@@ -18,12 +18,12 @@ from keyquorum_core.errors import UnavailableError
 from keyquorum_local.cluster import Cluster
 from tests.support import forked
 from tests.support.cluster import Running, eventually, lay_out
-from tests.support.keys.live_cluster import older, scene
+from tests.support.keys.live_cluster import scene, upgraded_cluster
 from tests.support.outside.programs import free_port, running
 from tests.support.restores.data import _destroy, moved, restore, stored_epoch
 from tests.support.software import write
 
-__all__ = ["moved", "older", "scene"]
+__all__ = ["moved", "scene", "upgraded_cluster"]
 
 SECRET = "testsecret123testsecret123"
 KEY = base64.b64encode(SECRET.encode()).decode()

@@ -28,12 +28,27 @@ TARGETS = (
     "keyquorum_core.legacy.revocation_lists",
     "keyquorum_custodian.transitions",
     "keyquorum_custodian.trust",
-    "keyquorum_core.legacy.revocation_lists",
     "keyquorum_custodian.legacy",
     # the verification of results
     "keyquorum.jobs.outcomes.results",
     "keyquorum.jobs.outcomes.verify",
     "keyquorum_core.release.answers",
+    # attestation
+    "keyquorum_core.attestation",
+    # signatures
+    "keyquorum_core.crypto.signing",
+    "keyquorum_core.crypto.signed_record",
+    "keyquorum_core.crypto.delegate",
+    "keyquorum_core.ledger.cosignatures",
+    "keyquorum_core.ledger.log_keys",
+    "keyquorum_core.ledger.log_trust",
+    "keyquorum_core.ledger.verifier_keys",
+    "keyquorum_core.ledger.witness_keys",
+    # the custodian's ledger
+    "keyquorum_custodian.ledger",
+    # the coordinator's access checks
+    "keyquorum_coordinator.api.access",
+    "keyquorum_coordinator.api.acting",
 )
 # Switches work only in the test's own process. The other folders test clusters of processes.
 _FOLDERS = ("tests/unit", "tests/adversarial", "tests/integration")

@@ -174,6 +174,14 @@ class Committee:
             further_operators=self.further_operators.copy(),
         )
 
+    def at(self, folder: Path, clock: Callable[[], float] | None = None) -> Committee:
+        """The committee of a copy of this one's folder. Its log in memory is empty."""
+        clock = clock or self.clock
+        log = MemoryLog(self.log, clock, self.ledger.witnesses)
+        return dataclasses.replace(
+            self, folder=folder, clock=clock, ledger=log, nodes={}, reached={}, further_operators=[], secrets={}
+        )
+
     def close(self) -> None:
         """Close every node opened here, so that processes can be started on the folders."""
         for node in self.nodes.values():
@@ -352,10 +360,7 @@ def build_committee(
     if template is None:
         template = _templates[key] = _build(Path(tempfile.mkdtemp(dir=_folder_of_templates())), clock, *settings)
     shutil.copytree(template.folder, folder, dirs_exist_ok=True)
-    log = MemoryLog(template.log, clock, dict(template.ledger.witnesses))
-    return dataclasses.replace(
-        template, folder=folder, clock=clock, ledger=log, nodes={}, reached={}, further_operators=[], secrets={}
-    )
+    return template.at(folder, clock)
 
 
 _templates: dict[str, Committee] = {}

@@ -30,7 +30,7 @@ from tests.support.processes.hospital import Hospital
 from tests.support.processes.mixed import first_release
 
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_YEARS"), reason="a quarter of an hour: make years"),
+    pytest.mark.years,
     pytest.mark.timeout(3600),
     needs_softhsm,
 ]

@@ -17,12 +17,12 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError
 from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.keys.status import world
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
 from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
 
-__all__ = ["older", "scene", "world"]
+__all__ = ["scene", "upgraded_cluster", "world"]
 
 
 def test_a_restored_custodian_tells_its_admin_no_text_of_the_coordinator(world):
@@ -52,6 +52,7 @@ def test_a_date_that_follows_from_a_withheld_statement_is_marked(world):
         assert ["claimed" in until, *("*" in row[-1].plain for row in rows)] == [each is shown] * 3
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["grant", "service"])
 def test_a_forged_twin_of_a_working_right_is_not_verified_as_ended(world, monkeypatch, kind):
     def add(seconds):
@@ -73,6 +74,7 @@ def test_a_forged_twin_of_a_working_right_is_not_verified_as_ended(world, monkey
     assert not shown.verified, (shown.label, shown.state, shown.cause)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("member", ["what", "then", "remedy"])
 async def test_the_coordinator_writes_no_unmarked_row_into_the_calendar(scene, monkeypatch, capsys, member):
     def edit(request, answer):

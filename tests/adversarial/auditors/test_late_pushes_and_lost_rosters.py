@@ -16,12 +16,12 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from tests.support.custodian import new_roster, save_keys
 from tests.support.keys.held_requests import hold, rotate
-from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene, upgraded_cluster
 from tests.support.restores.data import _destroy, backed_up
 from tests.support.rights.services import folder
 from tests.support.rights.stored_data import announced, seal
 
-__all__ = ["announced", "folder", "older", "scene"]
+__all__ = ["announced", "folder", "older", "scene", "upgraded_cluster"]
 
 
 @pytest.mark.parametrize("state", ["retired", "destroyed"])

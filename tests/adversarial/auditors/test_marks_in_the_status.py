@@ -11,9 +11,9 @@ from rich.console import Console
 from keyquorum.cli.ui.cluster import view
 from keyquorum.console.rendering import render
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 def invent(answer):
@@ -44,6 +44,7 @@ def console(status, profile):
     return [line for page in pages for line in page.body.decode().splitlines()]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lines", [terminal, console])
 @pytest.mark.parametrize("signed", [True, False])
 async def test_what_the_coordinator_invents_is_marked(scene, monkeypatch, lines, signed):

@@ -12,11 +12,11 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, scene, upgraded_cluster
 from tests.support.restores.data import _destroy, backed_up
 from tests.support.rights.stored_data import seal
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 @pytest.mark.parametrize("is_retired", [False, True])

@@ -12,11 +12,11 @@ from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.server.calls import ledger_copies
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import _destroy
 from tests.support.rights.stored_data import announced, seal
 
-__all__ = ["announced", "older", "scene"]
+__all__ = ["announced", "scene", "upgraded_cluster"]
 
 
 @pytest.mark.parametrize("state", ["destroyed", "hidden"])

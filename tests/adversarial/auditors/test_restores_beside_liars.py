@@ -13,10 +13,10 @@ from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_core.changes.agreement import Stated, Statements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import backed_up, next_list
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def hang(*_, **__):

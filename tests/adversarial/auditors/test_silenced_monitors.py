@@ -63,6 +63,7 @@ async def alarms(at, files, seconds, max_age=3600):
     return {str(each.kind) for each in events if each.alarm}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("by", "expected"), [((), "release"), ((AHEAD,), "stalled")], ids=["alone", "with a liar"])
 async def test_an_endless_log_does_not_silence_the_monitor(tmp_path, by, expected):
     """For almost a day, the coordinator has shown only a quorum's cosignatures."""

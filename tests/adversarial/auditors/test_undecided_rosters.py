@@ -15,14 +15,14 @@ from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_custodian.server.calls.statements import state
 from tests.support.custodian import build_committee
-from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.live_cluster import connect, next_roster, scene, upgraded_cluster
 from tests.support.logs.roster_decisions import CORRUPT, DECEIVED, later, split
 from tests.support.scenes.changes import ask, let_ledger_decide, signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
 from tests.support.scenes.transitions import DAY, FIVE, Clock
 from tests.support.two_faced import TwoFaced
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 def test_a_new_witness_proves_no_fork(tmp_path, capsys):

@@ -2,9 +2,9 @@
 
 from keyquorum.admin.inbox.completion import _asked_admins
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def test_an_unsigned_description_is_not_shown_as_the_custodians_word(scene, monkeypatch):

@@ -19,10 +19,10 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
 from scripts.vectors.vector_files import NOW, identity
 from tests.support.keys.earlier_quorums import caller, grow, invent, on_wire
-from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.live_cluster import connect, next_roster, scene, upgraded_cluster
 from tests.support.logs.vectors import Ledger
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 ROSTER = sign_roster(FIRST, [identity("ann")])
 OF_ALICE = {"owner": "alice", "identity": ALICE}

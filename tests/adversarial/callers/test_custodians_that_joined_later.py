@@ -14,9 +14,9 @@ from tests.support.ceremonies import refused
 from tests.support.jobs.changed_rules import attempt, granted, impatient, scratch, submit
 from tests.support.keys.earlier_quorums import approved, give_policy, grow, with_bob
 from tests.support.keys.invented_epochs import agents_config
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["impatient", "older", "scene", "scratch", "with_bob"]
+__all__ = ["impatient", "scene", "scratch", "upgraded_cluster", "with_bob"]
 
 
 @pytest.fixture

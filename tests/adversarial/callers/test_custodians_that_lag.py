@@ -11,9 +11,9 @@ from keyquorum_custodian.server.calls.release_stream import Answering
 from tests.support.client_world import job_folder
 from tests.support.jobs.releases import QUORUM, refused
 from tests.support.keys.invented_epochs import worker_of
-from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.live_cluster import connect, next_roster, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 LIE = refused(Reason.REVOKED, "revocation")
 

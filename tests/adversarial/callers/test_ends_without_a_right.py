@@ -20,10 +20,10 @@ from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
 from keyquorum_runtime.rpc.changes import question_message
 from tests.support.agents import describe
 from tests.support.keys.earlier_quorums import push, with_bob
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.rights.services import TERMS, Owners, folder
 
-__all__ = ["folder", "older", "scene", "with_bob"]
+__all__ = ["folder", "scene", "upgraded_cluster", "with_bob"]
 
 
 async def enter(scene, client, keys, value, replaces=""):

@@ -13,9 +13,9 @@ from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_runtime.rpc.guard import Guard
 from tests.support.client_world import job_folder
 from tests.support.keys.invented_epochs import worker_of
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def nothing(request, context):

@@ -11,9 +11,9 @@ from keyquorum_custodian.server.calls.release_stream import Answering
 from tests.support.client_world import job_folder
 from tests.support.jobs.releases import QUORUM
 from tests.support.keys.invented_epochs import worker_of
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 ELSEWHERE = RefusedError(Reason.REGION, "it is elsewhere", actual="us", details={"check": "recipient"})
 DENIED = RefusedError(Reason.POLICY, "not this worker", details={"check": "policy"})

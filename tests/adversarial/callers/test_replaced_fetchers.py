@@ -4,10 +4,10 @@ from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import collateral_pb2 as pb
-from tests.support.keys.live_cluster import fails, older, scene
+from tests.support.keys.live_cluster import fails, scene, upgraded_cluster
 from tests.support.vendors.vendor_services import appoint
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def test_it_stores_no_new_bundle_for_any_worker(scene):

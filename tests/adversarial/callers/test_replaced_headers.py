@@ -10,11 +10,11 @@ from keyquorum.data.store import Store
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
 from tests.support.keys.earlier_quorums import bobs_profile, member, push, with_bob
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
 
-__all__ = ["older", "owners", "scene", "with_bob"]
+__all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 @pytest.mark.parametrize("is_heir", [False, True])

@@ -18,9 +18,9 @@ from tests.support.jobs.changed_rules import scratch
 from tests.support.jobs.releases import QUORUM
 from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
 from tests.support.keys.invented_epochs import agents_config
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene", "scratch", "with_bob"]
+__all__ = ["scene", "scratch", "upgraded_cluster", "with_bob"]
 
 USED_UP = RefusedError(Reason.GRANT, "no run is left", details={"check": "runs"})
 

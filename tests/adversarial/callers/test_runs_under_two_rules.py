@@ -12,10 +12,10 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from tests.support.jobs.changed_rules import attempt, change_rule, granted, impatient, scratch, submit
 from tests.support.keys.earlier_quorums import approved, bobs_profile, push, with_bob
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.rights.services import TERMS, folder
 
-__all__ = ["folder", "impatient", "older", "scene", "scratch", "with_bob"]
+__all__ = ["folder", "impatient", "scene", "scratch", "upgraded_cluster", "with_bob"]
 
 
 async def test_no_run_is_spent_without_a_quorum_of_the_datas_epoch(scene, tmp_path, scratch, monkeypatch):

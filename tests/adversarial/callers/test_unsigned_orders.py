@@ -7,11 +7,11 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.scenes.ceremony_scene import refusal
 from tests.support.scenes.coordinator import new_job
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def test_it_erases_no_epoch_that_a_job_needs(scene):

@@ -33,6 +33,7 @@ def rotated_without_ch1(c):
     return make
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("repaired", [True, False])
 def test_an_absent_custodian_refuses_the_id_of_an_epoch(five, repaired):
     make = rotated_without_ch1(five)
@@ -53,6 +54,7 @@ def test_a_ceremony_with_the_same_id_does_not_stop_a_repair(five):
     refused(Reason.STATE, store.move_ceremony, make.id, State.SHARED, 0)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("decision", ["approved", "cancelled", "cancelled afterwards"])
 def test_a_ceremony_does_not_decide_another_request_with_its_id(committee, decision):
     node = committee.nodes["ch-1"]
@@ -73,6 +75,7 @@ def test_a_ceremony_does_not_decide_another_request_with_its_id(committee, decis
     assert [each.kind for each in approvals.pending()] == ["continuation"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("ending", ["cancelled", "erased"])
 def test_an_id_from_before_the_repair_erases_nothing(five, ending):
     make = Make.rotate(five, "key-1", present=five.ids[1:]).confirm()

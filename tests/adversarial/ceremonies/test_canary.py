@@ -54,6 +54,7 @@ def inject(node: Node, kind: str, key_id: str = CANARY, **changes: Any) -> Any:
     return faults_of(node).inject(arguments.pop("drill_id", DRILL), key_id, kind, **arguments)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", list(FaultKind))
 def test_no_fault_is_injected_for_a_key_that_is_not_a_canary(scene: CanaryScene, node: Node, kind: str) -> None:
     before = [(held.key_id, held.epoch, held.indices) for held in node.epochs.all()]
@@ -64,6 +65,7 @@ def test_no_fault_is_injected_for_a_key_that_is_not_a_canary(scene: CanaryScene,
     assert [(held.key_id, held.epoch, held.indices) for held in node.epochs.all()] == before
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", list(FaultKind))
 def test_no_fault_of_the_canary_changes_what_any_other_key_gives(scene: CanaryScene, node: Node, kind: str) -> None:
     request = scene.request(REAL)

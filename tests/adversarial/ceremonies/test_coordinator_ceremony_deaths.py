@@ -28,6 +28,8 @@ from tests.support.direct import DirectFanout, DirectLink, end_of
 from tests.support.fuses import Death, Fuse
 from tests.support.scenes.ceremony_kinds import LOST, STAGES, ApprovingLink, coordinator_database
 
+pytestmark = pytest.mark.sampled
+
 SOAK = bool(os.environ.get("KEYQUORUM_SOAK"))
 
 
@@ -159,6 +161,7 @@ async def dies_and_is_started_again(
     committee.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("when", ["before", "after"])
 async def test_killed_at_any_write_of_any_ceremony_a_coordinator_finishes_it(
     what: tuple[Case, Committee], tmp_path: Path, when: str
@@ -179,6 +182,7 @@ async def test_killed_at_any_write_of_any_ceremony_a_coordinator_finishes_it(
         await dies_and_is_started_again(tmp_path / f"{number}", case, template, die)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("when", ["before", "after"])
 async def test_killed_at_any_call_of_any_ceremony_a_coordinator_finishes_it(
     what: tuple[Case, Committee], tmp_path: Path, when: str

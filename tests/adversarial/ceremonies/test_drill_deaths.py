@@ -11,7 +11,6 @@ each sort.
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
 import signal
 import time
@@ -30,8 +29,7 @@ from keyquorum_protos.v1 import drills_pb2 as pb
 from tests.support.scenes.coordinator import Caller, Process
 from tests.support.scenes.drilling import CANARY, REAL, DrillScene, drill_documents, open_drills
 
-SOAK = bool(os.environ.get("KEYQUORUM_SOAK"))
-pytestmark = pytest.mark.timeout(3600 if SOAK else 180)
+pytestmark = pytest.mark.timeout(180)
 SETTLED_SECONDS = 60
 QUORUM = 3
 LEAST = 3
@@ -169,8 +167,6 @@ SOME = (
 
 
 async def test_killed_at_any_point_of_a_drill_a_coordinator_undoes_it(deaths: Deaths) -> None:
-    if SOAK:
-        pytest.skip("make soak goes through all of them, below")
     for kind, number, when in SOME:
         assert await deaths.dies(kind, number, when) is None
     # Kill it again during the cleanup: the custodians have reported the fault as lifted, but it has not stored that.
@@ -181,7 +177,8 @@ async def test_killed_at_any_point_of_a_drill_a_coordinator_undoes_it(deaths: De
     assert report.passed
 
 
-@pytest.mark.skipif(not SOAK, reason="takes many minutes: make soak")
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", KINDS)
 async def test_killed_at_every_point_of_every_drill_a_coordinator_undoes_it(deaths: Deaths, kind: str) -> None:
     number, report = 0, None
@@ -193,7 +190,8 @@ async def test_killed_at_every_point_of_every_drill_a_coordinator_undoes_it(deat
     assert number > (2 if kind in DOES_NOTHING else LEAST)
 
 
-@pytest.mark.skipif(not SOAK, reason="takes many minutes: make soak")
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     ("kind", "left"),
     [("custodian-loss", 2), ("split-view", 6), ("revocation", 2), ("rotation", 4), ("lying-custodian", 4)],

@@ -20,6 +20,7 @@ from tests.support.scenes.changes import enter
 __all__ = ["coordinator"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("hides_lift_first", [False, True])
 def test_drills_bring_back_no_lifted_revocation(coordinator, monkeypatch, hides_lift_first):
     """Without statements, a drill builds on an old list. Its lists are void, but have the highest versions."""

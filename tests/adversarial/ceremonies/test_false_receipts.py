@@ -11,9 +11,9 @@ from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.client_world import job_folder
 from tests.support.keys.invented_epochs import worker_of
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 @pytest.fixture

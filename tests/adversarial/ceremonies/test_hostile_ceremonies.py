@@ -112,6 +112,7 @@ def binds(phase: Phase, behaviour: Behaviour) -> bool:
     return goes_on(phase, behaviour) or phase.step in (Step.RESTORE, Step.ERASE)
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("phase", list(LIES), ids=str)
 async def test_a_custodian_that_lies_is_named_with_the_step_and_harms_nothing(
     templates: Callable[[Kind], Committee], scenes: Callable[[Committee], Scene], phase: Phase
@@ -257,6 +258,7 @@ def five(tmp_path_factory: pytest.TempPathFactory) -> Committee:
     return built
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("what", list(GIFTS))
 async def test_a_co_holder_that_gives_wrong_seeds_is_named_and_the_others_suffice(
     five: Committee, scenes: Callable[[Committee], Scene], what: str
@@ -316,6 +318,7 @@ def replaced(five: Committee, tmp_path_factory: pytest.TempPathFactory) -> Commi
     return built
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("kind", sorted(REBUILDING))
 @pytest.mark.parametrize("what", list(OBSTACLES))
 async def test_one_co_holder_stops_no_rebuild(five, replaced, scenes, what, kind) -> None:

@@ -74,6 +74,7 @@ def hide_key(scene, monkeypatch, key_id):
     monkeypatch.setattr(ceremonies, "keys", keys)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("honest_list", ["entered", "kept back"])
 async def test_an_epoch_that_was_retired_before_the_upgrade_takes_no_new_data(
     older, monkeypatch, tmp_path, honest_list
@@ -146,6 +147,7 @@ async def test_a_rotation_ends_the_false_claim_of_a_later_epoch(older, monkeypat
         assert [each.state for each in await client.key_epochs("key-1")] == ["active", "retired"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("made", ["before the upgrade", "after the upgrade"])
 async def test_those_that_never_got_a_key_or_epoch_do_not_help_to_hide_it(older, monkeypatch, made):
     if made == "after the upgrade":

@@ -115,6 +115,7 @@ def test_epochs_that_a_drill_has_lost_take_room_too(c, monkeypatch):
     refused(Reason.QUOTA, Make.rotate(c, "canary", **POLICY).propose)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("end", ["its date", "a roster", "a cancellation"])
 def test_a_forgotten_proposal_keeps_its_number_only_until_its_end(c, end):
     (forgotten := Make.rotate(c, "canary", **POLICY)).propose_one("ch-1")

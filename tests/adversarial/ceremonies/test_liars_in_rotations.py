@@ -109,6 +109,7 @@ def test_all_seeds_are_derived_as_one_is(committee):
     }
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("step", [Step.PROPOSE, Step.SHARE, Step.DELIVER, Step.CONFIRM])
 async def test_a_custodian_that_lies_is_named(committee, tmp_path, step):
     phase, database = Phase(Kind.ROTATE, step), coordinator_database(committee, tmp_path / "coordinator.db")

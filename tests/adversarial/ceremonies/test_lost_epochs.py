@@ -15,20 +15,18 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_custodian.server.calls import description
 from tests.support.keys.erasures import approved
-from tests.support.keys.live_cluster import connect, fails, next_roster, older
+from tests.support.keys.live_cluster import connect, fails, upgraded_cluster
 
-__all__ = ["older"]
+__all__ = ["upgraded_cluster"]
 
 
 @pytest.fixture
-async def scene(older):
-    await next_roster(older, oldest_release=RELEASE)
-    await older.generate("bird", policy=KeyPolicy(canary=True))
-    return older
+async def scene(upgraded_cluster):
+    await upgraded_cluster.generate("bird", policy=KeyPolicy(canary=True))
+    return upgraded_cluster
 
 
 def lose(scene):
@@ -58,6 +56,7 @@ async def states(client):
     return [(each.epoch, each.state) for each in await client.key_epochs("bird")]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("renew", [True, False])
 async def test_the_keys_are_listed_again_and_operators_mend_the_key(scene, renew):
     lose(scene)
@@ -74,6 +73,7 @@ async def test_the_keys_are_listed_again_and_operators_mend_the_key(scene, renew
         assert len(await client.keys()) == 2
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("copy", ["missing", "false"])
 async def test_an_earlier_epoch_is_learned_without_a_valid_stored_certificate(scene, copy):
     server = scene.running.server

@@ -30,11 +30,11 @@ from keyquorum_runtime.waiting import end_tasks
 from tests.support.client_world import job_folder
 from tests.support.keys.earlier_quorums import grow
 from tests.support.keys.invented_epochs import invent
-from tests.support.keys.live_cluster import connect, next_roster, older, printed, scene
+from tests.support.keys.live_cluster import connect, next_roster, older, printed, scene, upgraded_cluster
 from tests.support.keys.lying_custodians import LIAR, NO, describe_more, destroy, four, probe, refuses, until
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["four", "older", "scene"]
+__all__ = ["four", "older", "scene", "upgraded_cluster"]
 
 FOREVER = Tending.forever
 MY_ADMIN = StateError(Reason.APPROVAL, "my admin must approve")
@@ -114,6 +114,7 @@ async def test_the_real_certificate_is_learned_after_a_forged_one(scene, monkeyp
     assert await scene.running.server.ceremonies.certificate("key-1", 3) == real
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("upgrade", ["before", "after", "never"])
 async def test_an_erased_epoch_is_not_learned(older, monkeypatch, upgrade):
     if upgrade == "before":
@@ -173,6 +174,7 @@ async def test_a_loop_of_the_server_outlives_any_exception(older, monkeypatch):
     await until(lambda: failing.await_count >= 3)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("error", [NO, MY_ADMIN])
 async def test_a_custodian_that_refuses_to_activate_is_stale(scene, monkeypatch, error):
     refuses(monkeypatch, "activate", error)
@@ -180,6 +182,7 @@ async def test_a_custodian_that_refuses_to_activate_is_stale(scene, monkeypatch,
     assert (await scene.epochs())[0].stale == [LIAR]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("state", ["retired", "destroyed"])
 async def test_a_late_end_after_a_signers_removal_moves_no_state_back(four, monkeypatch, state):
     with monkeypatch.context() as patch:
@@ -227,6 +230,7 @@ async def test_a_slow_repair_holds_up_no_later_round(four, monkeypatch):
         await end_tasks([rounds])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("step", "who"), [("restore", "fr-1"), ("propose", "fr-1"), ("give", "de-1")])
 async def test_a_repair_is_tried_again_without_the_liars_admin(four, monkeypatch, step, who):
     repaired = await lose(four, "fr-1")

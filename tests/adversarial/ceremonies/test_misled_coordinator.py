@@ -21,10 +21,10 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.ceremonies import Make, refused
 from tests.support.custodian import save_keys
 from tests.support.keys.lasting_harm import by_one, c
-from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.live_cluster import connect, next_roster, older, scene, upgraded_cluster
 from tests.support.keys.lying_custodians import describe_more, probe
 
-__all__ = ["c", "older", "scene"]
+__all__ = ["c", "older", "scene", "upgraded_cluster"]
 
 
 async def test_invented_epochs_stop_no_repair(older, monkeypatch):
@@ -91,6 +91,7 @@ async def test_a_void_certificate_is_not_learned(scene, monkeypatch):
     assert [(each.epoch, each.state) for each in await scene.epochs("real")] == [(1, "active")]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("key", ["key-1", "later"])
 async def test_a_real_epoch_is_learned_from_its_only_holder(scene, key):
     server = scene.running.server

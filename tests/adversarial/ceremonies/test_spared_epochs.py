@@ -7,9 +7,9 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
 from tests.support.keys.erasures import DOWN, approving, follow, lose_a_notice, resumed_until_cancelled, settled
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def test_operators_destroy_an_epoch_whose_scheduled_erasure_was_not_carried_out(scene, monkeypatch, tmp_path):

@@ -183,6 +183,7 @@ async def test_a_watch_goes_on_after_the_last_event_seen(scene: Scene) -> None:
 STEPS = ["propose", "deliver", "confirm", "activate"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("step", STEPS)
 async def test_killed_in_each_step_of_a_ceremony_the_same_plan_makes_the_key(scene: Scene, step: str) -> None:
     slow = scene.ceremonies["jp-1"]

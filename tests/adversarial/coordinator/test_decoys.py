@@ -73,6 +73,7 @@ def in_ledger(identity):
 # -- transfers ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("line", ["identity cancel", "identity transfer --to alice --yes"])
 @pytest.mark.parametrize("digits", [0, 16, 64])
 def test_a_decoy_that_is_named_like_a_fingerprint_is_not_the_owner(me, bob, line, digits):
@@ -228,6 +229,7 @@ def test_a_delayed_update_does_not_bring_back_a_revoked_service(me, monkeypatch,
     refused(Reason.NOT_FOUND, me.client.service_update, folder)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("by", ["name", "id", "no one"])
 def test_an_update_renews_an_expired_service_unless_it_is_revoked_meanwhile(me, monkeypatch, by):
     folder, honest = describe(me.path(), me.name), ServiceListing.service
@@ -247,6 +249,7 @@ def expired(manifest):
     return Mock(service=manifest.service, issued_at=manifest.issued_at, not_after=manifest.issued_at)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("by", ["name", "id"])
 @pytest.mark.parametrize("repeated", [False, True], ids=["at once", "after a stopped update"])
 def test_an_update_follows_no_revoked_version_that_is_shown_as_active(me, monkeypatch, by, repeated):

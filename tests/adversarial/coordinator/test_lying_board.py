@@ -43,8 +43,6 @@ from tests.support.fakes.fake_issuer import Issuer
 
 __all__ = ["called", "founded", "made"]
 
-soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
-
 
 @contextmanager
 def refused(reason, text=None):
@@ -68,6 +66,7 @@ def files(folder):
 # -- links -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("role", ["custodian", "worker", "owner"])
 def test_a_bad_link_is_explained_before_any_key_is_made(called, role):
     link = called.link
@@ -110,6 +109,7 @@ def test_the_board_takes_no_documents_from_strangers_and_gives_them_no_certifica
 # -- lies --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", ["main", "per", "ch-1", "alice", "gpu-1"])
 def test_every_exchanged_part_of_a_request_stops_the_plan(called, name):
     true = called.request(name)
@@ -434,6 +434,7 @@ def test_plans_repeat_nothing_renew_in_time_and_keep_replaced_keys_out(founded):
     assert founded.plan() == []
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("kind", "changed"),
     [("roster", {"expires_at": 2**32}), ("policy", {"expires_at": 2**32}), ("members", {"last_moment": 1})],
@@ -468,6 +469,7 @@ def test_a_plan_keeps_a_longer_proposal_that_the_operator_has_signed(founded):
     assert [each.digest for each in founded.plan(log_url="https://log.example")] == [hers.digest]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("version", [1, 2, 7])
 def test_an_operator_builds_on_no_invented_roster(founded, version):
     """Per hands Olga the "newest roster", with his key for a custodian. He could then complete her renewal alone."""
@@ -502,7 +504,7 @@ def test_mistakes_in_the_file_are_named(called):
             called.plan(**change)
 
 
-@soak
+@pytest.mark.soak
 def test_a_cluster_without_a_board_gets_one_and_keeps_its_keys(founded):
     founded.agree(quorum=3)
     founded.inbox("olga").items()
@@ -547,7 +549,8 @@ def states_of(folder, copies):
         yield states
 
 
-@soak
+@pytest.mark.sampled(2)
+@pytest.mark.soak
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("role", ["owner", "worker", "custodian"])
 def test_joining_continues_from_every_state_that_a_kill_can_leave(founded, role):

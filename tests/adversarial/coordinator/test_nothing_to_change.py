@@ -211,6 +211,7 @@ def test_an_update_warns_if_a_custodian_lacks_the_end_of_an_unlisted_version(coo
     assert behind in caplog.text
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("third", ["answers", "is away", "is ahead"])
 def test_a_members_removal_proves_that_another_identity_lacks_the_name(coordinator, monkeypatch, caplog, third):
     committee, listing, earlier = coordinator.committee, coordinator.listing(), Identity.generate()
@@ -239,6 +240,7 @@ def test_a_members_removal_proves_that_another_identity_lacks_the_name(coordinat
     assert ("does not cover a change that was decided after" in caplog.text) == (third != "answers")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("third", ["answers", "is behind"])
 @pytest.mark.parametrize("fault", ["withheld", "refused"])
 @pytest.mark.parametrize("lost", [0, 1])

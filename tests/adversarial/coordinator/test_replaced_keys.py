@@ -24,6 +24,7 @@ from tests.support.ceremonies import refused
 __all__ = ["founded", "scene", "theft"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("knows_first", [True, False])
 def test_rekey_refuses_the_card_from_before(scene, theft, monkeypatch, knows_first):
     follow_profile(theft.profile, [theft.second.envelope])
@@ -48,6 +49,7 @@ def test_offers_count_only_for_the_roster_that_they_were_verified_with(scene, th
     assert "roster follow" in said
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("listed", ["ch-1", "new"])
 def test_a_plan_brings_back_no_keys_from_before_the_operator_joined(scene, theft, listed):
     """cluster.yaml still has the first words of ch-1. The operator's chain begins with the second roster."""
@@ -122,6 +124,7 @@ def replace_keys(scene, role, name):
 in_roster = pytest.mark.parametrize(("role", "name"), [("custodian", "ch-1"), ("operator", "quinn")])
 
 
+@pytest.mark.sampled(1)
 @in_roster
 def test_a_plan_does_not_admit_the_replaced_request_again(scene, role, name, caplog):
     replace_keys(scene, role, name)
@@ -135,6 +138,7 @@ def test_nor_that_of_the_replaced_coordinator(scene):
     assert "replaced" in refused(Reason.ROSTER, plan_of, scene).message
 
 
+@pytest.mark.sampled(1)
 @in_roster
 def test_a_member_that_has_left_does_not_return_with_replaced_keys(scene, role, name):
     replace_keys(scene, role, name)
@@ -152,6 +156,7 @@ def test_another_certificate_does_not_make_replaced_keys_new(scene, theft):
     assert "roster" not in plan_of(scene, custodians={"ch-1": old.words} | scene.words("de-1", "is-1"))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("role", "name"), [("coordinator", "main"), ("operator", "quinn")])
 def test_a_plan_replaces_no_keys_while_an_earlier_roster_is_hidden(scene, role, name):
     scene.inbox("olga").view()

@@ -9,9 +9,9 @@ from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
 from tests.support.client_world import job_folder
-from tests.support.keys.live_cluster import ABOUT, connect, fails, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, fails, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_its_own(scene, monkeypatch):
@@ -33,6 +33,7 @@ async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_
         assert error.message == "the roster has expired"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["job", "sealed file"])
 async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(scene, tmp_path, work):
     await scene.run(await scene.plan(Kind.ROTATE))

@@ -21,13 +21,13 @@ from keyquorum_core.operators.roster import RELEASE
 from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.epochs import committee, five
 from tests.support.keys.held_requests import delay
-from tests.support.keys.live_cluster import connect, fails, next_roster, older
+from tests.support.keys.live_cluster import connect, fails, next_roster, older, upgraded_cluster
 from tests.support.logs.revocations import Coordinator, revoke
 from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import approve, continue_log, knowing_decided, vouch, withhold_decisions
 
-__all__ = ["committee", "five", "folder", "older", "owners"]
+__all__ = ["committee", "five", "folder", "older", "owners", "upgraded_cluster"]
 
 
 def show_only(monkeypatch, subject):
@@ -42,6 +42,7 @@ async def withdraw(owners, keys, **ending):
     await owners.enter(owners_change(owners.committee, keys.identity, value))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("by", ["name", "id"])
 @pytest.mark.parametrize("revoker", ["the caller", "a giver"])
 async def test_a_recovery_lets_no_update_follow_what_another_identity_has_revoked(
@@ -103,6 +104,7 @@ async def test_a_service_from_before_the_upgrade_is_replaced_as_the_error_says(o
     assert all(node.changes.newest(mark) for node in older.committee.nodes.values())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("part", [1, 2])
 async def test_no_update_slips_between_the_parts_of_a_revocation(owners, folder, monkeypatch, part):
     honest, parts, made = ServiceListing._withdraw, [], []
@@ -125,6 +127,7 @@ async def test_no_update_slips_between_the_parts_of_a_revocation(owners, folder,
         assert await (await ServiceListing.of(client._session)).services("model") == ()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("behind", ["for the marks", "in a fork"])
 async def test_a_stale_quorum_hides_no_revocation_from_a_delayed_update(owners, folder, monkeypatch, behind):
     """The statements are those of custodians that lack the revocation, and so every decision after it."""
@@ -161,6 +164,7 @@ async def test_a_list_that_is_held_back_over_a_revocation_is_void(owners, folder
         assert [each.state for each in await client.services()] == ["active", "revoked"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("shown", ["no list", "an earlier list"])
 def test_a_fork_hides_no_version_from_a_revocation_that_is_in_force(five, shown):
     """Two custodians are corrupt, and a third is in their fork."""
@@ -186,6 +190,7 @@ def test_a_fork_hides_no_version_from_a_revocation_that_is_in_force(five, shown)
     assert all(five.nodes[name].changes.newest(ended(value.identity, hidden.id)) for name in honest)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_first", [True, False])
 def test_a_revocation_voids_a_list_that_a_continuation_has_left_out(committee, is_first):
     coordinator, now, old = Coordinator(committee), int(committee.clock()), committee.ledger
@@ -205,6 +210,7 @@ def test_a_revocation_voids_a_list_that_a_continuation_has_left_out(committee, i
     assert committee.nodes["ch-1"].changes.index_of(name_of(old.contents[lost]).digest) is None
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["revoke", "update"])
 async def test_a_command_ends_no_service_of_another_owner_name(owners, folder, monkeypatch, command):
     monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)

@@ -182,6 +182,7 @@ async def test_a_custodian_killed_between_recording_and_answering_answers_the_ne
     assert release_count(committee.open(ME).keystore) == 1
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("number", "when", "kept"), [(2, "record", 0), (4, "record", 0), (2, "before", 0), (2, "after", 4)]
 )

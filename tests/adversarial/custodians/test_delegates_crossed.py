@@ -45,6 +45,7 @@ def guarded(tmp_path_factory):
     made.committee.close()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("new_data", [False, True])
 @pytest.mark.parametrize("limit", [{"keys": ("key-2",)}, {"classifications": ("public",)}, {"names": ("other",)}])
 def test_each_limit_holds_for_slots(team, limit, new_data):
@@ -100,6 +101,7 @@ def test_the_token_of_a_login_or_of_one_custodian_passes_in_no_other_place(team)
         team.refuses(team.asks(keys), "TOKEN", "delegate")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("claims", "reason"),
     [

@@ -12,9 +12,9 @@ from keyquorum.admin.inbox.completion import Completion
 from keyquorum.cluster import held_epochs
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_custodian.server.calls import description
-from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.live_cluster import connect, next_roster, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 LIAR = "no-1"
 LIES = {
@@ -46,6 +46,7 @@ async def with_a_new_rule(scene, monkeypatch, **claims):
     return status, Completion(inbox, []).keys()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", LIES)
 async def test_an_invented_epoch_does_not_make_a_key_look_ready(scene, monkeypatch, lie):
     """With the new rule, ``key-1`` needs a renewal, and the honest custodians alone are no quorum."""

@@ -226,6 +226,7 @@ async def test_the_lease_goes_on_when_the_coordinator_is_back_in_time(tmp_path: 
         assert len(job.evidence) >= 2
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("reason", [Reason.QUARANTINED, Reason.DEBUG_ENABLED, Reason.REVOKED])
 async def test_g5_a_worker_that_every_custodian_refuses_stops_at_once(reason: Reason, tmp_path: Path) -> None:
     async with scene(FakeCluster, tmp_path) as here:

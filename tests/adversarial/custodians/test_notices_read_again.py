@@ -33,6 +33,7 @@ def continue_ledger(committee):
     assert not vouch(committee)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("files", "released"), [(FILE, FILE), (FILE, ()), (SLOTS, SLOTS)])
 def test_a_release_from_the_future_does_not_undo_a_later_registration_in_a_continued_ledger(committee, files, released):
     tell(committee, DEREGISTER, released, ahead=999 * DAY)
@@ -142,6 +143,7 @@ def read(committee, change, files, ahead=0, until=0):
     undecided(committee, owners_change(committee, owner, value, replaces=""))
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("where", ["in this log", "in a new log without that notice"])
 @pytest.mark.parametrize("ahead", [0, 120])
 @pytest.mark.parametrize(("release", "keep", "files"), [(POSTPONE, POSTPONE, ()), (DEREGISTER, REGISTER, FILE)])
@@ -204,6 +206,7 @@ def test_a_cancelled_release_does_not_take_effect_in_a_log_without_the_cancellat
     assert not keeping(committee)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("lost", ["a removal", "a withdrawal", "something else"])
 def test_a_former_member_releases_no_epoch_in_a_log_that_still_lists_it(committee, tmp_path, lost):
     owner, bob = committee.owner.identity, save_keys(tmp_path, "bob", "owner").identity

@@ -49,6 +49,7 @@ __all__ = ["scene"]
 # -- backups -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("made", ["before the upgrade", "after it"])
 def test_a_restored_custodian_serves_the_grants_in_force_and_no_others(scene, made):
     committee = scene.committee
@@ -162,6 +163,7 @@ def without_id(committee, kind, version, custodians=None, **members):
     return sign_bulletin(replace(bulletin(kind, body, version), **members), [committee.operator.identity])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", ["policy", "sanctions-list", "members", "issuers"])
 def test_a_backup_brings_back_no_document_that_was_replaced_before_the_upgrade(scene, kind):
     committee = scene.committee
@@ -218,6 +220,7 @@ def test_documents_that_a_restored_custodian_does_not_use_do_not_delay_it(scene)
     assert restore(scene, backup).gate.release(committee.owner_request()).custodian == ME
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("made", ["before the continuation", "after it"])
 def test_a_restore_after_a_continuation_ends_no_grant_with_runs(scene, made):
     committee = scene.committee

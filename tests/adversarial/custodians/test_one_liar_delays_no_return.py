@@ -38,6 +38,7 @@ def committee(original, tmp_path):
     made.close()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("lie", ["rubbish", "another date", "another author", "too large"])
 async def test_a_bad_testimony_only_makes_its_author_missing(committee, monkeypatch, lie):
     wreck_and_restore(committee, "ch-1")
@@ -95,6 +96,7 @@ CLAIMS = {
 }
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("claim", CLAIMS)
 def test_an_objection_without_proof_makes_its_author_missing_unless_a_quorum_objects(original, tmp_path, claim):
     now = [int(original.clock())]

@@ -137,6 +137,7 @@ def test_a_newcomer_is_not_asked_about_rosters_that_a_quorum_has_confirmed(five)
     assert not any(asked(node, "lost-custodian") for node in five.nodes.values())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["too few", "another history", "keys that have left"])
 def test_only_a_quorum_of_its_own_roster_confirms_this_history_to_a_newcomer(five, lie):
     keys = {name: node.keystore.identity() for name, node in five.nodes.items()}

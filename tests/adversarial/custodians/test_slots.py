@@ -125,6 +125,7 @@ def test_a_rule_that_confirms_no_key_needs_all_custodians(tmp_path):
         committee.close()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("change", [{"classification": "public"}, {"export_control": "EAR99"}, {"name": "other"}])
 def test_other_labels_give_another_key(five, change):
     request = slot_request(five, 1)
@@ -234,6 +235,7 @@ def test_a_thief_cannot_release_an_epoch_at_once(three):
     assert not is_kept(three)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("ledger_ahead", [0, 999 * DAY])
 def test_a_date_in_the_future_cannot_make_a_released_epoch_look_kept(three, ledger_ahead):
     """A cipher registers an epoch only if the mark says that it is not kept."""

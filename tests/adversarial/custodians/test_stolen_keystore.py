@@ -67,6 +67,7 @@ def test_a_copy_fetches_the_seeds_of_later_epochs_only_until_the_keys_are_renewe
         thief.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("size", "victims", "owned"), [(3, ("no-1", "is-1"), "ch-1"), (5, ("no-1", "is-1"), "ch-1")])
 def test_custodians_copied_one_after_the_other_are_never_a_quorum_together(tmp_path, size, victims, owned):
     """Each custodian is renewed before the next is copied.

@@ -55,6 +55,7 @@ def running(tmp_path_factory, lie):
         yield Running(layout, cluster)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("later", [b"", b"\x01", b"\x02"], ids=["the truth", "the same lie", "another lie"])
 def test_jobs_run_and_their_results_open_whatever_the_liar_says_later(running, lie, tmp_path, later):
     job = write(tmp_path / "job", {"main.py": "print('ran')", "job.toml": SETTINGS})

@@ -82,6 +82,7 @@ MAKERS = [
 ]
 
 
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("make", MAKERS)
 @pytest.mark.timeout(0 if EVERY_BIT else 120)
 def test_a_flipped_bit_of_a_signed_region_is_refused(make: Callable[[], Genuine]) -> None:

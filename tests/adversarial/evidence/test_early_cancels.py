@@ -8,9 +8,9 @@ import pytest
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
-from tests.support.keys.live_cluster import older, scene
+from tests.support.keys.live_cluster import scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def test_a_cancel_in_the_first_moment_blocks_no_later_repair(scene, monkeypatch):

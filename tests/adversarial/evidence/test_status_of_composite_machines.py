@@ -84,6 +84,7 @@ def service(world, monkeypatch, types, machine):
     return thing
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["revoked", "removed"])
 @pytest.mark.parametrize("part", ["sev-snp", "nvidia-gpu", "tpm2"])
 def test_a_service_needs_each_kind_of_hardware(world, monkeypatch, part, how):
@@ -127,6 +128,7 @@ def with_tpm(world, monkeypatch, pcr=True):
     return body, service(world, monkeypatch, types, machine)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("pcr", [True, False])
 def test_each_image_needs_the_role(world, monkeypatch, pcr):
     body, thing = with_tpm(world, monkeypatch, pcr)
@@ -135,6 +137,7 @@ def test_each_image_needs_the_role(world, monkeypatch, pcr):
     agree(world, thing)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("pcr", [True, False])
 def test_a_service_stops_with_the_first_of_its_images(world, monkeypatch, pcr):
     body, thing = with_tpm(world, monkeypatch, pcr)
@@ -153,6 +156,7 @@ def test_the_status_knows_each_measurement_that_can_be_revoked(world):
     assert not set(value.measurements()) - {(e.type, e.name, e.measurement) for e in value.accepted_images()}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["sev-snp", "tdx", "nitro-tpm", "az-snp-vtpm", "az-tdx-vtpm"])
 def test_a_key_stops_when_all_measurements_are_revoked(world, kind):
     decide(world, "reference-values", {"max_evidence_age": 600, kind: clouds.reference_body()[kind]})
@@ -179,6 +183,7 @@ def azure_service(world, monkeypatch, kind, machine):
     return service(world, monkeypatch, [kind], machine)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["role", "until", "revoked", "renamed"])
 def test_a_service_stops_with_its_paravisor(world, monkeypatch, how):
     kind = azure.SNP

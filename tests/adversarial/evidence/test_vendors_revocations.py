@@ -31,6 +31,7 @@ def with_lists(scene, root_ca_crl, pck_crl):
     return replace(scene.document, items=(*others, item)).to_bytes()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("news", ["intel key", "intel level"])
 @pytest.mark.parametrize("order", ["root pck", "pck root", "root forged", "root root", "pck pck", "forged pck"])
 def test_a_host_cannot_hide_intels_revocation_with_lists_in_other_places(scene, news, order):
@@ -56,6 +57,7 @@ def test_nor_escape_the_age_limit(scene):
         scene.appraise(with_lists(scene, lists["pck"], lists["root"]))
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("news", NEWS)
 def test_accepted_evidence_does_not_outlast_a_revocation(scene, news):
     custodian = Custodian(scene)
@@ -68,6 +70,7 @@ def test_accepted_evidence_does_not_outlast_a_revocation(scene, news):
         custodian.appraise(shown)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("news", NEWS)
 def test_a_hidden_machines_revocation_outlasts_the_appointment(scene, news):
     custodian, (publish, reason) = Custodian(scene), NEWS[news]

@@ -21,7 +21,7 @@ from tests.support.keys.earlier_quorums import approved
 from tests.support.keys.epochs import committee, five
 from tests.support.keys.erasures import GIVER, erasing_steps, prepare
 from tests.support.keys.held_requests import during
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.keys.notices import notice
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
@@ -29,7 +29,7 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.restoring import KEY
 from tests.support.vendors.vendor_services import appoint
 
-__all__ = ["committee", "five", "model", "older", "owners", "scene"]
+__all__ = ["committee", "five", "model", "owners", "scene", "upgraded_cluster"]
 
 
 async def is_held_up(scene):

@@ -18,6 +18,7 @@ from tests.support.boards.misleading_documents import hand_over, successor
 __all__ = ["founded", "scene"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("end", ["apply", "forget"])
 def test_a_replica_that_joined_after_the_backup_loses_its_certificate(scene, tmp_path, end):
     admit_pool(scene)

@@ -14,11 +14,21 @@ from keyquorum_core.release.ciphertext import HEADER_BYTES
 from tests.support.boards.profiles import finish_upgrade, follow, program
 from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE
-from tests.support.keys.live_cluster import ABOUT, call_newest, connect, fails, next_roster, older, scene
+from tests.support.keys.live_cluster import (
+    ABOUT,
+    call_newest,
+    connect,
+    fails,
+    next_roster,
+    older,
+    scene,
+    upgraded_cluster,
+)
 
-__all__ = ["older", "scene"]
+__all__ = ["older", "scene", "upgraded_cluster"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("history", ["late", "never"])
 async def test_a_copied_profile_counts_although_it_skips_a_roster(older, monkeypatch, tmp_path, history):
     folder = older.committee.folder
@@ -50,6 +60,7 @@ async def test_the_first_data_key_after_the_upgrade_is_not_of_a_retired_epoch(ol
         await fails(Reason.EPOCH, client.data_key("key-1", **ABOUT))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("ending", [False, True])
 async def test_after_the_upgrade_a_file_has_the_id_that_a_command_gives_it(older, tmp_path, ending):
     async with program(older) as client:

@@ -16,7 +16,7 @@ from tests.support.boards.founded import scene as joined
 from tests.support.boards.profiles import copy_profile, program
 from tests.support.ceremonies import Destroy, refused
 from tests.support.keys import live_cluster as stated
-from tests.support.keys.live_cluster import older, scene
+from tests.support.keys.live_cluster import scene, upgraded_cluster
 from tests.support.restores import custodians as disks
 from tests.support.restores import older_notices as notices
 from tests.support.restores.custodians import ME, hear, offers, return_with
@@ -28,7 +28,7 @@ from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import approve, asked, next_roster, serving, vouch
 
-__all__ = ["custodians", "founded", "joined", "older", "scene"]
+__all__ = ["custodians", "founded", "joined", "scene", "upgraded_cluster"]
 
 
 def approve_losses(c):
@@ -126,6 +126,7 @@ async def test_a_client_forgets_a_forged_roster_when_the_file_fills_the_gap(scen
         assert (true.digest in profile.earlier, false.digest in profile.earlier) == (True, False)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("removed", ["owner", "replica"])
 def test_the_first_list_on_a_new_board_withdraws_only_those_that_it_removes(joined, tmp_path, removed):
     members.admit_pool(joined)
@@ -154,6 +155,7 @@ def test_one_holder_keeps_an_epoch_although_a_replaced_custodian_consents(tmp_pa
         assert "may be lost" in str(refused(Reason.STATE, erasure.propose_one, holder))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("date", [0, 1])
 def test_early_dates_of_one_liar_for_each_roster_bring_back_no_spent_run(tmp_path, date):
     scene = transfers.Scene(tmp_path)

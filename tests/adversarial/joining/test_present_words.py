@@ -22,6 +22,7 @@ def bob_before_per_leaves(left, before):
     left.apply("olga")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("before", ["new", "waited", "has a profile"])
 def test_the_present_words_lead_into_no_false_cluster(called, monkeypatch, before):
     left = Left(called, monkeypatch)
@@ -32,6 +33,7 @@ def test_the_present_words_lead_into_no_false_cluster(called, monkeypatch, befor
     assert "have joined" not in said
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("before", ["new", "waited", "has a profile"])
 def test_the_present_words_work_with_an_honest_board(called, monkeypatch, before):
     left = Left(called, monkeypatch)

@@ -96,6 +96,7 @@ def repair(committee, epoch):
     return Rebuild(committee, "key-1", epoch, NEW, ordered_by=OrderedBy.POLICY)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("size", "rotate", "rotations"), [(5, rotate_without_it, 1), (3, rotate_with_copied_commitments, 2)]
 )
@@ -151,6 +152,7 @@ def settle(committee):
     committee.clock.now += 61
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("size", "rotate"), [(5, rotate_without_it), (3, rotate_with_copied_commitments)])
 def test_a_renewal_shows_the_keys_of_a_rejected_replacement(tmp_path, size, rotate):
     with replaced(tmp_path, size) as committee:

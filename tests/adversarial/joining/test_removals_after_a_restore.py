@@ -48,6 +48,7 @@ def restore_with_roster(scene, owners, *, release_2=False, lost="lost"):
     JoiningStore(folder).trust(scene.request("olga"), scene.board.register.roster.digest)
 
 
+@pytest.mark.sampled(1)
 @both_rosters
 @pytest.mark.parametrize("started", [False, True])
 @pytest.mark.parametrize("release_2", [False, True])
@@ -71,6 +72,7 @@ def test_a_second_restore_before_join_brings_no_owner_back(scene):
     assert owners_at(scene) == ["alice"]
 
 
+@pytest.mark.sampled(1)
 @both_rosters
 def test_an_owner_that_the_admin_adds_after_the_restore_stays(scene, tmp_path):
     restore_with_roster(scene, ["alice"], release_2=True)
@@ -80,6 +82,7 @@ def test_an_owner_that_the_admin_adds_after_the_restore_stays(scene, tmp_path):
     assert owners_at(scene) == ["alice", "bob"]
 
 
+@pytest.mark.sampled(1)
 @both_rosters
 def test_joining_again_brings_no_owner_back(scene):
     """Every custodian must do this for a new board."""
@@ -91,6 +94,7 @@ def test_joining_again_brings_no_owner_back(scene):
     assert owners_at(scene) == ["alice"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lost", [False, True])
 def test_a_ticket_replaces_no_withdrawn_certificate(scene, tmp_path, lost):
     backup = shutil.copy(scene.board.memory.path, tmp_path)

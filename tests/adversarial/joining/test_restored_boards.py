@@ -29,6 +29,7 @@ def owners_after_delivery(scene):
     return [each for each in sorted(scene.board.members()) if each.startswith("owner")]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("version", "again"), [(2, True), (3, False)])
 def test_operators_mend_a_restored_board_after_a_void_list(scene, tmp_path, monkeypatch, version, again):
     backup = shutil.copy(scene.board.memory.path, tmp_path)
@@ -39,6 +40,7 @@ def test_operators_mend_a_restored_board_after_a_void_list(scene, tmp_path, monk
     assert owners_after_delivery(scene) == ["owner alice", "owner bob"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("version", [2, 3])
 def test_operators_mend_a_new_board_after_a_void_list(scene, tmp_path, monkeypatch, version):
     void = void_list(scene, monkeypatch, version)

@@ -50,6 +50,7 @@ def restore_beside(c, backup, *present):
     return_with(c, *present)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("count", [0, 1, 3])
 def test_a_return_without_a_testimony_undoes_no_decided_withdrawal(scene, count):
     c = scene.committee
@@ -73,6 +74,7 @@ def test_a_return_without_a_testimony_undoes_no_decided_withdrawal(scene, count)
     assert not serving(c, [ME])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("way_out", ["returns", "is replaced"])
 def test_a_restored_custodian_serves_once_the_absent_one(scene, way_out):
     c = scene.committee
@@ -100,6 +102,7 @@ def test_five_with_witnesses_restore_one_while_another_is_away(scene):
     assert ME in serving(c)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("trick", ["none", "drop the others", "replace the others"])
 def test_a_minority_of_witnesses_keeps_no_fork_alive(scene, trick):
     c = scene.committee
@@ -128,6 +131,7 @@ def test_a_return_without_a_testimony_carries_out_an_erasure(scene):
     assert not c.nodes[ME].keystore.select("SELECT 1 FROM seeds")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["testifies", "is silent"])
 def test_a_late_testimony_of_a_destruction_counts_whatever_the_liar_does(scene, monkeypatch, then):
     c = scene.committee

@@ -57,6 +57,7 @@ def test_an_absent_custodians_policy_sees_the_age_of_the_epoch_in_force(scene):
     refused(Reason.POLICY, again.propose_one, ME)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("decided", [True, False])
 def test_a_custodian_that_has_returned_without_a_testimony_reviews_later_documents(scene, decided):
     committee = scene.committee
@@ -77,6 +78,7 @@ def test_a_custodian_that_has_returned_without_a_testimony_reviews_later_documen
     assert node.bulletins.digest("inventory") != peek_bulletin(later).digest, "accepted without a review"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("cause", ["\0\n\x7f\uffff", "\U0010ffff" * 5000], ids=["odd", "long"])
 def test_the_cause_of_a_cancellation_spoils_no_backup(scene, cause):
     committee = scene.committee

@@ -32,6 +32,7 @@ def service(scene, name):
     return SimpleNamespace(owner="hospital", owner_identity=scene.who["identity"], service=about), subject
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["nothing", "restore", "old disk"])
 def test_every_custodian_judges_alike_after_growth(scene, tmp_path, monkeypatch, then):
     c = scene.committee

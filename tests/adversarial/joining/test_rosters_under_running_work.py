@@ -23,12 +23,13 @@ from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import forge, stub, zeros
 from tests.support.keys.epochs import DAY, call, committee
 from tests.support.keys.invented_epochs import WorkerLink
-from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene, upgraded_cluster
 from tests.support.scenes.transitions import enter_offers, vouch
 
-__all__ = ["committee", "older", "scene"]
+__all__ = ["committee", "older", "scene", "upgraded_cluster"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("history", ["not copied", "late", "never"])
 async def test_a_running_client_reads_data_of_a_roster_that_its_copied_profile_skips(scene, history):
     folder = scene.committee.folder
@@ -52,6 +53,7 @@ async def test_a_running_client_reads_data_of_a_roster_that_its_copied_profile_s
         assert await client.cipher("key-1", **ABOUT).decrypt(secret) == b"x"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("upgraded", [False, True])
 @pytest.mark.parametrize("change", [{"rule": {"at_least": 3}}, {"add": ("ch-2", "CH"), "rule": {"at_least": 3}}])
 async def test_an_honest_job_on_a_retired_epoch_outlasts_a_new_committee(older, upgraded, change):
@@ -104,6 +106,7 @@ def test_restarts_and_one_liars_cosignatures_do_not_extend_a_view(committee):
     refused(Reason.LEDGER_UNWITNESSED, call, committee.nodes["ch-1"], "Endorse", request)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("reuse", ["0s", "1h"])
 async def test_an_invented_slot_takes_no_data_after_a_stricter_roster(scene, monkeypatch, reuse):
     """Three liars stand in for the stolen keys of a hidden roster's predecessor."""
@@ -128,6 +131,7 @@ def write_into(profile, scene, roster):
     assert keyquorum.load_profile(profile.path).roster == roster
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("other", ["earlier", "foreign"])
 async def test_a_running_client_takes_no_earlier_or_foreign_roster_from_its_file(scene, other):
     before = scene.committee.roster
@@ -139,6 +143,7 @@ async def test_a_running_client_takes_no_earlier_or_foreign_roster_from_its_file
         assert (await client.status()).roster.digest == true.digest
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("date", [253402300799, 2**53 - 1])
 async def test_service_returns_after_a_replayed_certificate_with_a_far_date(scene, date):
     await scene.run(await scene.plan(Kind.ROTATE))

@@ -5,9 +5,18 @@ import pytest
 import keyquorum.aio
 from keyquorum_core.errors import Reason
 from tests.support.boards.profiles import finish_upgrade, program
-from tests.support.keys.live_cluster import ABOUT, call_newest, connect, fails, next_roster, older, scene
+from tests.support.keys.live_cluster import (
+    ABOUT,
+    call_newest,
+    connect,
+    fails,
+    next_roster,
+    older,
+    scene,
+    upgraded_cluster,
+)
 
-__all__ = ["older", "scene"]
+__all__ = ["older", "scene", "upgraded_cluster"]
 
 
 async def test_after_the_upgrade_it_encrypts_nothing_under_a_retired_epoch(older, monkeypatch, tmp_path):
@@ -26,6 +35,7 @@ async def test_after_the_upgrade_its_cipher_works(older):
         assert await cipher.prepare() == 2
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("order", ["create", "rotate", "send"])
 async def test_an_order_follows_the_roster_at_the_latest_when_it_is_repeated(scene, order):
     async with program(scene) as client:

@@ -47,6 +47,7 @@ async def test_a_running_job_renews_no_lease_under_an_invented_epoch_after_the_u
     await fails(Reason.NO_QUORUM, confirm(link, invented, committee.roster, patience=0))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("sent", ["true", "invented", "none"])
 async def test_an_earlier_quorum_cannot_choose_a_running_agents_lease(older, tmp_path, monkeypatch, sent):
     committee, alice, week = older.committee, older.committee.owner.identity, KeyPolicy(lease_seconds=604800)

@@ -16,6 +16,7 @@ def attempt(c, name, corrupt, log):
     return release(c, name, request, log, log.cosigned(by=corrupt).with_signatures(*lines(c, name, log)))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("cut_off", "has_leaf", "remove"), [*itertools.product((1, 2), (False, True), ("", "no-1"))])
 def test_no_fork_lasts_while_the_rule_shrinks(tmp_path, cut_off, has_leaf, remove):
     with closing(made(tmp_path, FIVE, {"at_least": 3})) as c:

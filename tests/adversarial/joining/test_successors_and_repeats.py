@@ -64,6 +64,7 @@ def test_a_former_operators_list_does_not_count_after_the_present_words(left):
     assert "have joined" in join()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("ahead", [0, 3000])
 def test_a_later_roster_keeps_no_profile_before_its_words(left, ahead):
     s, join = left.scene, joined_before_per_leaves(left, "owner", "bob")
@@ -73,6 +74,7 @@ def test_a_later_roster_keeps_no_profile_before_its_words(left, ahead):
     assert "have joined" not in join() or left.pinned() != left.first.digest
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("gap", [False, True])
 def test_join_can_be_repeated_after_a_roster_was_installed_by_hand(left, gap):
     s, join = left.scene, joined_before_per_leaves(left, "owner", "bob")

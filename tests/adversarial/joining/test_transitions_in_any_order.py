@@ -12,7 +12,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.boards.profiles import copy_profile, program
 from tests.support.custodian import PASSPHRASE
-from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene, upgraded_cluster
 from tests.support.restores.custodians import ME, bring_back, offers, withdrawal
 from tests.support.rights import counted_runs as test_counted_runs
 from tests.support.scenes import transfers, transitions
@@ -20,7 +20,7 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.restoring import back_up, wreck_and_restore
 from tests.support.scenes.transitions import DAY, FIVE, add_witness, approve, asked, knowing_decided, serving, vouch
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 async def skip_a_roster(scene, client):
@@ -80,6 +80,7 @@ def five(tmp_path, request):
     c.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("order", ["-".join(each) for each in itertools.permutations(["transfer", "log", "restore"])])
 def test_five_keep_rights_through_transitions_in_any_order(five, order):
     c = five.committee
@@ -130,6 +131,7 @@ def decided_behind_its_back(five, content):
     return fork
 
 
+@pytest.mark.sampled(1)
 def test_five_give_an_heir_nothing_in_a_fork_without_the_cancellation(five):
     c = five.committee
     five.announce()
@@ -143,6 +145,7 @@ def test_five_give_an_heir_nothing_in_a_fork_without_the_cancellation(five):
         five.node.control.identity("hospital")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("trick", ["roster", "log", "restore"])
 def test_five_let_no_transition_keep_a_fork_alive(five, trick):
     c, grant = five.committee, five.listed()
@@ -171,6 +174,7 @@ def test_five_let_no_transition_keep_a_fork_alive(five, trick):
     assert not serving(c, cosigners)
 
 
+@pytest.mark.sampled(1)
 def test_five_keep_a_cancellation_after_a_fork_has_completed_the_transfer(five):
     c = five.committee
     transfer, true = five.announce(), c.ledger

@@ -14,6 +14,7 @@ from tests.support.boards.lying_board import called, key_of, made
 __all__ = ["called", "left", "made"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("replicas", [1, 2], ids=["waited", "joined"])
 def test_a_replica_starts_from_the_roster_of_its_new_secret(left, replicas):
     pool(left, "old", replicas, "olga", "per")()
@@ -35,6 +36,7 @@ def test_the_present_words_pin_no_false_roster_in_a_profile(left):
     assert "have joined" in join()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("ahead", [False, True])
 def test_the_present_words_confirm_no_profile_with_a_false_roster(left, ahead):
     s, join = left.scene, joined_before_per_leaves(left, "owner", "bob")
@@ -64,6 +66,7 @@ def test_a_worker_with_a_configuration_gets_the_roster_of_the_words(left):
     assert roster.current.digest != left.false.digest
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("role", "name"), [("worker", "gpu-1"), ("custodian", "ch-1")])
 def test_a_server_that_has_joined_does_not_ignore_new_words_silently(left, role, name):
     join = joined_before_per_leaves(left, role, name)

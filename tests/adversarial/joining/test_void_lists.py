@@ -14,6 +14,7 @@ from tests.support.boards.misleading_documents import hand_over, successor
 __all__ = ["founded", "scene"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("version", [2, 3])
 def test_a_void_list_on_a_new_board_withdraws_no_present_member(scene, tmp_path, version):
     void = successor(scene, scene.board.listed, version)
@@ -25,6 +26,7 @@ def test_a_void_list_on_a_new_board_withdraws_no_present_member(scene, tmp_path,
     assert members.is_admitted(new, peer)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("version", [2, 3])
 def test_a_void_list_on_a_new_board_certifies_no_removed_member(scene, tmp_path, version):
     void, ticket = successor(scene, scene.board.listed, version), Member(scene.root / "mallory").memory.get("ticket")

@@ -72,6 +72,7 @@ def test_an_honest_continuation_keeps_the_state_and_needs_no_approval(committee)
     assert not any(asked(node, "continuation") or node.witness.alarms() for node in committee.nodes.values())
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("lie", ["shorter", "another root", "padded", "another log"])
 def test_a_continuation_that_hides_releases_is_neither_cosigned_nor_used(committee, lie):
     old = committee.ledger
@@ -96,6 +97,7 @@ def test_a_continuation_that_hides_releases_is_neither_cosigned_nor_used(committ
     assert vouch(committee)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("lie", ["no first leaf", "no continuation", "no old checkpoint"])
 def test_a_new_log_that_cannot_be_compared_with_the_old_one_is_refused(committee, lie, monkeypatch):
     old = committee.ledger
@@ -254,6 +256,7 @@ def test_statements_name_a_value_that_was_left_out(committee):
     assert statements.is_left_out(value.topic)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("second", ["older", "later"])
 def test_a_second_continuation_keeps_the_later_of_two_lost_withdrawals(committee, second):
     older = withdrawal(committee, service="api")
@@ -378,6 +381,7 @@ def test_a_kept_list_of_revocations_and_the_one_of_the_new_log_both_apply(commit
         assert node.withdrawn.current().revoked.keys() == {("job", lost), ("job", other)}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("versions", [(2, 3), (3, 2), (2, 2)])
 def test_no_collateral_signer_counts_while_the_logs_disagree(committee, versions):
     operators, place = [committee.operator.identity], {"cluster": "demo", "cluster_id": committee.roster.cluster_id}

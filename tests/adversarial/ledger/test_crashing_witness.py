@@ -65,6 +65,7 @@ def reason(answer: pb.ReleaseAnswer) -> Reason | None:
     return None if answer.HasField("share") else from_status(answer.refusal).reason
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("when", ["before", "after"])
 async def test_killed_while_it_accepts_a_checkpoint(mortal: Mortal, when: str) -> None:
     committee = mortal.committee

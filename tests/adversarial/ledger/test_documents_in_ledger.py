@@ -80,6 +80,7 @@ STRICTER_HARDWARE = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.sampled(2)
 @STRICTER_HARDWARE
 def test_changes_of_hardware_restrict_before_their_review(cluster, kind, edit, reason):
     body = inventory_json() if kind == "inventory" else reference_json()
@@ -109,6 +110,7 @@ def test_a_kept_policy_and_the_one_of_the_new_log_both_restrict(cluster):
     assert (cluster.ask("internal"), cluster.ask("medical"), cluster.ask("other")) == (Reason.POLICY,) * 2 + (None,)
 
 
+@pytest.mark.sampled(2)
 @STRICTER_HARDWARE
 @pytest.mark.parametrize("stricter", ["neither", "kept", "entered"])
 def test_kept_changes_of_hardware_and_those_of_the_new_log_both_restrict(cluster, kind, edit, reason, stricter):
@@ -193,6 +195,7 @@ def test_a_change_with_a_later_beginning_restricts_at_once_and_is_not_called_in_
     assert (cluster.ask("medical"), cluster.held_back()) == (None, set())
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("accept", ["automatic", "review"])
 @pytest.mark.parametrize("decided", [True, False], ids=["decided", "undecided"])
 def test_a_bundle_for_other_custodians_does_not_hide_the_one_before_it(cluster, accept, decided):
@@ -264,6 +267,7 @@ def test_a_new_custodian_waits_until_it_knows_what_the_operators_revoked_before_
     joined_later(cluster, "no-1")()  # a quorum never got it, so that revocation was never complete
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("first_change", ["keeps the old entry", "omits it"])
 def test_a_new_custodian_releases_once_a_quorum_has_accepted_the_revocations_as_a_change(cluster, first_change):
     committee, old = cluster.committee, cluster.signed(bulletin("revocations", cluster.old_revocations))
@@ -322,6 +326,7 @@ async def test_a_list_without_an_id_is_not_confirmed(cluster, monkeypatch):
         await revocations.hand_over(connection, profile, pilots)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "case", ["an old lift", "a new lift", "a lift by hand", "an undecided lift", "a list between", "no earlier list"]
 )

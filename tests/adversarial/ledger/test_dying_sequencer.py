@@ -83,6 +83,7 @@ def _resurrect(folder: Path) -> HandedOut:
     return handed_out
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_killed_at_any_write_the_log_goes_on_from_what_it_handed_out(graves: Path, when: str) -> None:
     places = sorted(graves.glob(f"{when}-*"), key=lambda place: int(place.name.rpartition("-")[2]))

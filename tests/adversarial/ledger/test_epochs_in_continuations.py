@@ -25,6 +25,7 @@ from tests.support.scenes.transitions import approve, asked, continue_log, enter
 __all__ = ["committee", "due"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("before", "read_by"), [("entered", "one"), ("entered", "all"), ("imported", "one")])
 def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_out(committee, before, read_by):
     """The new log takes only a successor of its own newest epoch, and a custodian keeps the later one."""
@@ -110,6 +111,7 @@ def test_an_epoch_takes_no_new_work_if_its_erasure_was_left_out(committee):
     assert shown(committee, peek_certificate(certificate)) == "unconfirmed"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("registers", [True, False])
 def test_a_consent_to_an_erasure_does_not_name_a_notice_that_was_left_out(due, registers):
     """The coordinator could enter that notice after a later one, so that the erasure seems to follow both."""
@@ -165,6 +167,7 @@ def test_the_warning_about_a_lost_certificate_ends_with_a_later_epoch(committee)
     assert committee.nodes["ch-1"].ledger_warnings() == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("place", ["before the new roster", "after the approval"])
 @pytest.mark.parametrize("change", [REGISTER, POSTPONE, DEREGISTER])
 def test_consents_from_before_a_notice_that_was_left_out_erase_nothing_that_it_keeps(due, change, place):
@@ -200,6 +203,7 @@ def test_a_release_that_the_new_log_repeats_does_not_undo_a_registration_that_wa
     refused(Reason.STATE, by_policy(due).propose_one, "ch-1")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["in a new log", "between two new logs"])
 def test_consents_from_before_a_notice_erase_nothing_if_the_notices_change_places(due, how, monkeypatch):
     withhold_decisions(due)

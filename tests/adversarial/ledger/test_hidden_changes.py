@@ -131,6 +131,7 @@ def test_a_plan_does_not_match_while_the_ledger_lacks_a_complete_change(scene, m
     assert (again.version, again.replaces) == (first.version + 1, first.replaces)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seen", [True, False], ids=["that the inbox has seen", "with --again"])
 def test_a_matching_file_voids_a_withheld_change(scene, monkeypatch, seen):
     declared, last = {"classifications": ["research", "medical"]}, scene.board.register.accepted[MEMBERS]
@@ -241,6 +242,7 @@ def test_revoking_a_revoked_subject_proposes_the_list_again_once(scene, monkeypa
         assert again.expires_at == first.expires_at  # a command that fails must not stop releases earlier
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lifted", ["b" * 64, "c" * 64], ids=["this subject", "another one"])
 def test_revoking_again_does_not_call_the_others_to_sign_a_waiting_lift(scene, monkeypatch, lifted):
     first = list_in_force(scene, monkeypatch, ("owner", "b" * 64), also=["c" * 64])
@@ -261,6 +263,7 @@ def list_in_force(scene, monkeypatch, entry, outcome=Outcome.IN_FORCE, also=()):
     return first
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("more", "second"), [((), "NOT IN FORCE YET"), (("--lift",), "lifting the revocation of this owner is proposed")]
 )
@@ -287,6 +290,7 @@ def test_a_machine_is_not_called_revoked_while_one_of_its_ids_is_only_proposed(s
     assert [each["subject"] for each in scene.inbox("per").view().pending("revocations").body["revoked"]] == ids
 
 
+@pytest.mark.sampled(2)
 @both_rosters
 @pytest.mark.parametrize("withheld", ["bob", "alice"])
 def test_a_review_shows_a_returning_owner_whatever_the_board_withholds(scene, withheld):
@@ -309,6 +313,7 @@ def test_a_review_shows_a_returning_owner_whatever_the_board_withholds(scene, wi
     assert "mallory" in owners_at(scene)
 
 
+@pytest.mark.sampled(2)
 @both_rosters
 @pytest.mark.parametrize("between", ["the board shows it", "the board hides it"])
 def test_a_review_shows_what_a_list_that_it_never_approved_has_changed(scene, between):
@@ -338,6 +343,7 @@ def test_a_review_shows_what_a_list_that_it_never_approved_has_changed(scene, be
 # -- members -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("case", ["board withheld", "undecided", "under review", "joining.db lost"])
 def test_a_removed_owner_is_refused_from_the_leaf_on(scene, case):
     if case == "under review":
@@ -468,6 +474,7 @@ def test_owner_files_of_release_0_2_come_under_the_list(founded, tmp_path):
             assert node.owners.all().keys() == node.owners.requests().keys() == {"alice", "drill"}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("release", "by_admin"), [("0.2", False), ("present", False), ("present", True)])
 def test_a_backup_brings_no_removed_owner_back(scene, release, by_admin):
     folder, sink, key = scene.root / "ch-1", io.BytesIO(), RecipientKey.generate()
@@ -503,6 +510,7 @@ def test_each_signer_types_the_words_of_an_owner_with_other_keys(scene):
     assert scene.inbox("per").sign(item.digest, owners["alice"]).state == "complete"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("entry", ["worker gpu-9", "owner carol"])
 def test_another_members_entry_neither_takes_nor_keeps_an_owners_name(scene, entry):
     def lists(request, without=""):
@@ -546,6 +554,7 @@ def with_keys_of_alice(scene):
     return false
 
 
+@pytest.mark.sampled(2)
 @both_rosters
 @pytest.mark.parametrize("others", [("alice", "mallory"), ("mallory",)], ids=["at once", "in its place"])
 def test_no_operator_signs_a_second_name_for_an_identity(scene, others):
@@ -556,6 +565,7 @@ def test_no_operator_signs_a_second_name_for_an_identity(scene, others):
     assert not scene.board.register.proposals
 
 
+@pytest.mark.sampled(1)
 @both_rosters
 def test_a_list_that_has_an_identity_under_two_names_still_serves_and_changes(scene, monkeypatch):
     owners = scene.words("alice", "mallory") | {"bob": with_keys_of_alice(scene).words}
@@ -573,6 +583,7 @@ def test_a_list_that_has_an_identity_under_two_names_still_serves_and_changes(sc
 # -- other clusters, other times ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "members", [{"cluster_id": "0" * 64}, {"cluster_id": ""}, {"issued_at": int(time.time()) + 100 * DAY}]
 )

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import copy
 import functools
-import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import permutations
@@ -33,8 +32,6 @@ from keyquorum_custodian.ledger.store import ScratchLedgerStore
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, CosignedNote, Witness
 from tests.support.ledger import MemoryLog
-
-explore = pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="takes minutes: make explore")
 
 START = 1_800_000_000
 DAY = 86400
@@ -301,6 +298,7 @@ def test_two_of_three_with_a_corrupt_one_keep_one_ledger() -> None:
     search(committee, committee.undecided, committee.two_ledgers, committee.hidden, states=300)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("committee", [THREE_OF_FIVE, (*TWO_LAWS, (0, 1)), (*TWO_LAWS, (2,))], ids=str)
 def test_larger_committees_keep_one_ledger(committee: tuple[Mapping[str, object], Sequence[str], tuple[int]]) -> None:
     made = Committee(*committee, leaves=1)
@@ -333,14 +331,14 @@ def test_fresh_cosignatures_on_an_old_part_are_too_weak(monkeypatch: pytest.Monk
     assert committee.search(committee.two_ledgers)[1] is None, "the other one does not release meanwhile"
 
 
-@explore
+@pytest.mark.explore
 @pytest.mark.timeout(3600)
 def test_more_leaves_in_two_of_three() -> None:
     committee = Committee(*TWO_OF_THREE, leaves=4)
     search(committee, committee.undecided, committee.two_ledgers, committee.hidden, states=3000)
 
 
-@explore
+@pytest.mark.explore
 @pytest.mark.timeout(3600)
 def test_more_leaves_in_three_of_five() -> None:
     committee = Committee(*THREE_OF_FIVE, leaves=2)

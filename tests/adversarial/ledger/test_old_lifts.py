@@ -19,6 +19,7 @@ __all__ = ["founded", "scene"]
 THIEF, DAY = "a" * 64, 86400
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("scene", ["ledger", "older"], indirect=True)
 def test_an_earlier_lift_does_not_end_a_revocation_that_the_ledger_lacks(scene):
     now, signers = int(time.time()), [key_of(scene, "olga"), key_of(scene, "per")]

@@ -43,6 +43,7 @@ def call_it_kept(monkeypatch, committee):
     monkeypatch.setattr(scenes, "state", state)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["show", "list", "list with two", "removed"])
 def test_a_name_of_a_fork_comes_with_a_warning(own, monkeypatch, caplog, command):
     committee, liar = witnessed(own)
@@ -111,6 +112,7 @@ def test_the_console_warns_of_a_refusal_in_a_fork(own, caplog):
     assert "may never" not in run(_view("approvals", pages.listing).endpoint(None)).body.decode()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("stop", ["cancel", "revoke heir"])
 def test_a_waiting_transfer_is_not_hidden(tmp_path, monkeypatch, caplog, stop):
     """The liar states the topics of the main log, and the member `waiting` of the fork."""

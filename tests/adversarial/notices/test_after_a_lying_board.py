@@ -17,6 +17,7 @@ from tests.support.boards.hostile_operator import next_members
 __all__ = ["founded", "scene"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("joining", [False, True])
 def test_an_invented_move_ends_with_the_lie(scene, monkeypatch, joining):
     profile = scene.root / "alice/profile.toml"
@@ -43,6 +44,7 @@ def test_an_address_that_was_set_by_hand_after_the_lie_stays(scene, monkeypatch)
     assert address_in(profile) == own
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", ["quinn", "ch-1"])
 @pytest.mark.parametrize(("count", "size"), [(200, 0), (5, 1 << 20)], ids=["many", "large"])
 def test_a_member_stores_no_more_proposals_than_an_honest_board(scene, name, count, size):

@@ -22,6 +22,7 @@ from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import vouch
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["transfer", "send"])
 def test_a_waiting_transfer_is_not_reported_as_cancelled(tmp_path, command):
     scene = Scene(tmp_path / "c")
@@ -92,6 +93,7 @@ def test_a_retirement_in_a_fork_is_not_verified(tmp_path):
         assert "key-1 epoch 1" in str(keys.findings)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("delay", [0, 3.2])
 def test_the_console_shows_the_warning_of_a_slow_rotation(tmp_path, monkeypatch, delay):
     from keyquorum.admin.operators import ceremonies

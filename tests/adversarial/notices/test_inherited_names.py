@@ -12,6 +12,7 @@ from tests.support.scenes.transfers import PERIOD
 __all__ = ["owners"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("removal", ["undecided", "lost", "decided"])
 def test_only_a_decided_removal_of_an_heir_frees_the_inherited_name(owners, removal):
     owners.joins(dora := fresh(owners))
@@ -44,6 +45,7 @@ def test_the_undecided_end_of_a_transfer_frees_no_name(owners):
     assert len(owners.offers()) == 0
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("removal", ["none", "undecided"])
 def test_an_undecided_removal_lets_no_identity_retire_under_a_false_name(owners, removal):
     owners.joins(dora := fresh(owners))

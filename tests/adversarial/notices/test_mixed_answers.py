@@ -24,6 +24,7 @@ def stage(tmp_path_factory):
         yield made
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["sender", "result"])
 def test_the_coordinator_cannot_show_an_own_request_as_approved(stage, tmp_path, lie):
     def forge(page):

@@ -42,6 +42,7 @@ def expired_list(c):
     return first
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("expired", [False, True])
 def test_a_decided_deregistration_counts(committee, expired):
     c, key = committee, committee.owner.identity
@@ -60,6 +61,7 @@ def test_a_decided_deregistration_counts(committee, expired):
     Destroy(c, "key-1", 1, ordered_by=OrderedBy.POLICY).propose_one("ch-1")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", ["register", "postpone"])
 def test_another_owner_cannot_release_my_epoch(committee, change):
     c, alice, mallory = committee, committee.owner.identity, Identity.generate()

@@ -20,6 +20,7 @@ from tests.support.scenes.transitions import DAY
 __all__ = ["s"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("together", [False, True])
 @pytest.mark.parametrize("how", ["hand", "lost", "ledger", "removed"])
 def test_revoked_key_just_before_its_recovery(s, how, together):
@@ -53,6 +54,7 @@ def test_revoked_key_just_before_its_recovery(s, how, together):
     assert erased(c) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("together", [False, True])
 def test_a_former_heir_cannot_release_the_next_owners_files(s, together):
     c = s.committee
@@ -74,6 +76,7 @@ def test_a_former_heir_cannot_release_the_next_owners_files(s, together):
     assert erased(c) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("together", [False, True])
 @pytest.mark.parametrize("known", [False, True])
 def test_waiting_release_of_a_revoked_key(s, known, together):
@@ -96,6 +99,7 @@ def test_waiting_release_of_a_revoked_key(s, known, together):
     assert erased(c) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("together", [False, True])
 @pytest.mark.parametrize("removed", ["before", "after"])
 def test_owner_that_the_ledger_has_removed(s, together, removed):
@@ -118,6 +122,7 @@ def test_owner_that_the_ledger_has_removed(s, together, removed):
     assert erased(c) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("gap", [False, True])
 @pytest.mark.parametrize("what", ["release", "removed"])
 def test_renewal_of_members_is_delayed(s, what, gap):

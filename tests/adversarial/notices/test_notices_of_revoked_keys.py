@@ -51,6 +51,7 @@ def member(c, folder):
     return bob, says
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["hand-apart", "hand-together", "lost-together"])
 @pytest.mark.parametrize(("who", "change"), [("member", "deregister"), ("member", "postpone"), ("owner", "deregister")])
 def test_revoked_key_releases_nothing(c, tmp_path, who, change, how):
@@ -78,6 +79,7 @@ def test_revoked_key_releases_nothing(c, tmp_path, who, change, how):
     assert erased(c) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("together", [False, True])
 def test_revoked_owner_that_registered_while_unknown(c, tmp_path, together):
     due(c)

@@ -10,9 +10,9 @@ from keyquorum_protos.v1.changes_pb2 import StateResponse
 from keyquorum_runtime.messages import read_answer
 from tests.support.client_world import job_folder
 from tests.support.keys.invented_epochs import worker_of
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 def nested(message, depth):
@@ -57,6 +57,7 @@ def grouped(made, depth):
     return pb.ReleaseAnswer(group=[made])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("wrap", "depth"), [(nested, 100), (grouped, 99)])
 async def test_a_nested_answer_fails_no_job(scene, tmp_path, monkeypatch, wrap, depth):
     await scene.generate("new")

@@ -15,13 +15,13 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.legacy.signed_notices import sign_notice
 from tests.support.ceremonies import Destroy, refused
-from tests.support.keys.live_cluster import older, scene
+from tests.support.keys.live_cluster import scene, upgraded_cluster
 from tests.support.restores.older_notices import DAY, restore, scheduled, upgrade_and_rotate
 from tests.support.scenes.changes import enter
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import vouch
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 def after_the_schedule(committee):
@@ -31,6 +31,7 @@ def after_the_schedule(committee):
     return {node.keystore.epoch("key-1", 1).state for node in committee.nodes.values()}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("holders", [1, 3], ids=["one restore and a false receipt", "three restores"])
 def test_a_registration_from_before_the_upgrade_outlasts_restores(tmp_path, holders):
     """With one holder, the quorum's second receipt is that of a liar, and the third custodian is not asked."""

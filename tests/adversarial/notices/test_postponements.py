@@ -23,6 +23,7 @@ from tests.support.scenes.transitions import DAY
 __all__ = ["committee"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lost", [False, True])
 @pytest.mark.parametrize("days", [50, 100, 150, None])
 def test_withheld_release_after_a_repeated_notice(committee, days, lost):
@@ -70,6 +71,7 @@ def deliver(c, together, *contents):
     assert t.knowing_decided(c, contents[-1]) == set(c.ids)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("together", [False, True])
 def test_a_removed_member_cannot_withdraw_its_postponement(committee, tmp_path, together):
     c = committee

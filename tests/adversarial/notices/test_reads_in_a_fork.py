@@ -25,6 +25,7 @@ from tests.support.scenes.transitions import DAY, vouch
 __all__ = ["own"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("method", "others"), [("ask", ()), ("read", ()), ("about_keys", ((), ()))])
 def test_every_question_warns_once_until_the_change_is_decided(own, caplog, method, others):
     committee, liar = witnessed(own)
@@ -113,6 +114,7 @@ def test_a_transfer_waits_until_the_revocation_of_its_heir_is_certain(tmp_path):
         assert run(methods.owner("hospital")).transfers == ()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("removes", [False, True])
 def test_a_grant_stands_against_a_refusal_until_its_end_is_certain(tmp_path, removes):
     def end():

@@ -43,6 +43,7 @@ def restore(c, name):
     assert t.serving(c) == set(c.ids)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("released", [False, True])
 @pytest.mark.parametrize("how", ["removed", "replaced"])
 def test_removed_owners_release_after_restores(s, how, released):
@@ -62,6 +63,7 @@ def test_removed_owners_release_after_restores(s, how, released):
     assert erased(c) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("unknown", ["review", "file withheld"])
 @pytest.mark.parametrize("again", ["no", "undecided", "decided"])
 def test_removed_key_after_its_name_returns(s, again, unknown):
@@ -112,6 +114,7 @@ def failing(node, at, monkeypatch):
     return count
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("at", range(1, 7))
 def test_failure_at_each_write(s, at, restart, monkeypatch):
@@ -136,6 +139,7 @@ def test_failure_at_each_write(s, at, restart, monkeypatch):
     assert dependents(c.nodes["ch-1"].keystore) == dependents(c.nodes[c.ids[1]].keystore)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["ledger", "hand"])
 def test_removed_team_member(s, how):
     c = s.committee

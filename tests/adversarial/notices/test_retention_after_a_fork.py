@@ -29,6 +29,7 @@ def states_after_scheduled_erasure(committee):
     return {node.keystore.epoch("short", 1).state for node in committee.nodes.values()}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("fate", ["decided late", "left out"])
 def test_retention_counts_from_the_decision_of_the_next_epoch(committee, fate):
     c = committee

@@ -41,6 +41,7 @@ def test_many_lifts_need_memory_for_each_entry_only_once(cluster):
     assert len(cluster.node.withdrawn.current().revoked) == 50
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("stops_at", ["the lift", "a later change"])
 def test_a_half_read_continuation_ends_no_lease_for_a_lifted_entry(cluster, stops_at):
     committee = cluster.committee
@@ -68,6 +69,7 @@ def test_a_half_read_continuation_ends_no_lease_for_a_lifted_entry(cluster, stop
     assert cluster.ask() in (Reason.LEDGER_ROLLBACK, Reason.LEDGER_UNWITNESSED, Reason.ROSTER)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("differs", ["digest", "members"])
 def test_an_undecided_list_starts_no_grant_that_the_decided_one_refuses(scene, differs):
     committee, grant = scene.committee, scene.new_grant()

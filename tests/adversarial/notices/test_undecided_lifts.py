@@ -32,11 +32,13 @@ def revoke_and_lift(world):
     return first, lift
 
 
+@pytest.mark.sampled(1)
 def test_a_revocation_outlasts_an_undecided_lift(world):
     revoke_and_lift(world)
     assert answer(world) is Reason.REVOKED
 
 
+@pytest.mark.sampled(1)
 def test_a_revocation_outlasts_a_lift_that_is_lost_with_it(world):
     before = list(world.committee.ledger.contents)
     revoke_and_lift(world)
@@ -49,6 +51,7 @@ def test_a_revocation_outlasts_a_lift_that_is_lost_with_it(world):
     assert answer(world) == "ok"
 
 
+@pytest.mark.sampled(1)
 def test_a_lost_lift_applies_once_the_new_log_has_decided_it(world):
     before = list(world.committee.ledger.contents)
     both = revoke_and_lift(world)
@@ -57,6 +60,7 @@ def test_a_lost_lift_applies_once_the_new_log_has_decided_it(world):
     assert answer(world) == "ok"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("then", ["lift", "dropped lift", "unreadable"])
 def test_later_lists_free_no_one_before_their_decision(cluster, then, restart):
@@ -81,6 +85,7 @@ def test_only_lists_that_revoke_more_stay_in_memory(cluster):
     assert len(upcoming) <= 2
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("same", [True, False])
 def test_a_removal_outlasts_an_undecided_delegation(own, same):
     own.delegate(first := own.person())

@@ -19,12 +19,12 @@ from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.plaintext import unpack
 from tests.support.ceremonies import refused
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import ABOUT, call_newest, connect, fails, older
+from tests.support.keys.live_cluster import ABOUT, call_newest, connect, fails, upgraded_cluster
 from tests.support.rights.owners_changes import Scene
 from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import enter
 
-__all__ = ["folder", "older", "owners"]
+__all__ = ["folder", "owners", "upgraded_cluster"]
 
 HOOK = b"#!/bin/sh\n"
 
@@ -54,6 +54,7 @@ def running(tmp_path):
     scene.committee.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("code", ["any", "as in release 0.2"])
 def test_a_job_outlives_its_grant_only_if_the_next_one_allows_it(running, code):
     scene = running.scene
@@ -89,6 +90,7 @@ async def test_a_running_client_puts_nothing_under_a_retired_epoch(owners, folde
             await fails(Reason.EPOCH, call())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("form", ["model", "alice/model", "{id}", "alice/{id}"])
 async def test_a_hidden_service_is_revoked_by_each_of_its_names(owners, folder, monkeypatch, form):
     seen = []

@@ -53,6 +53,7 @@ def strict(cluster, request):
     return made
 
 
+@pytest.mark.sampled(1)
 def test_a_returned_custodian_serves_no_replaced_policy(cluster, strict):
     digest = peek_bulletin(strict).digest
     stated = changes.ask(cluster.committee, [Topic("policy")], [digest])
@@ -65,6 +66,7 @@ def test_a_returned_custodian_serves_no_replaced_policy(cluster, strict):
     assert cluster.ask("medical") is None
 
 
+@pytest.mark.sampled(1)
 def test_its_admin_can_install_a_later_policy(cluster, strict):
     cluster.node.bulletins.accept(cluster.policy("medical"))
     assert (cluster.ask(), cluster.ask("medical")) == (None, Reason.POLICY)

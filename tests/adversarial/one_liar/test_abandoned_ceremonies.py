@@ -9,11 +9,11 @@ from keyquorum_custodian.ceremonies import destroy as destroying
 from tests.support.custodian import save_keys
 from tests.support.keys.earlier_quorums import give_policy
 from tests.support.keys.erasures import approving
-from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.live_cluster import connect, next_roster, scene, upgraded_cluster
 from tests.support.keys.lying_custodians import LIAR, NO, destroy, four, refuses, resume
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["four", "older", "scene"]
+__all__ = ["four", "scene", "upgraded_cluster"]
 
 
 async def left_by_a_removed_operator(scene, kind):

@@ -80,6 +80,7 @@ async def test_liars_that_are_a_majority_but_no_quorum_stop_no_release(tmp_path)
         assert {found[name] for name, _ in THREE} == {"share"}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("custodians", "first", "then", "ahead"),
     [(THREE, 0, CLOCK_SKEW + 1, 1), (NINE, CLOCK_SKEW, 0, 0)],

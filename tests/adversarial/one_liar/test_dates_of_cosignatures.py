@@ -59,6 +59,7 @@ async def test_a_hurried_proof_with_a_postdated_cosignature_stops_no_release(tmp
             await require_release(scene)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("shift", [CLOCK_SKEW + 1, 1 - CLOCK_SKEW])
 async def test_a_false_date_displaces_no_honest_cosignature(tmp_path, shift):
     async with beside_a_liar(tmp_path, NINE, 7, shift, max_age=45) as scene:

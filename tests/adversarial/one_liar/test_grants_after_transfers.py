@@ -22,14 +22,14 @@ from keyquorum_protos.v1 import sealing_pb2 as pb
 from tests.support.ceremonies import refused
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.former_members import everywhere, forge
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.rights.services import owners
 from tests.support.rights.successors import dora, granted_job, heir, local
 from tests.support.rights.teams import Team
 from tests.support.rights.transfers import AlicesService
 from tests.support.scenes.changes import enter, owners_change
 
-__all__ = ["dora", "heir", "local", "older", "owners", "scene", "with_bob"]
+__all__ = ["dora", "heir", "local", "owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 def granted_service(local, **limits):
@@ -38,6 +38,7 @@ def granted_service(local, **limits):
     return service
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("how", ["handed over", "handed over and revoked", "recovered"])
 def test_a_service_does_not_keep_a_grant_to_its_retired_identity(local, how):
     alice, service, gate = local.committee.owner, granted_service(local), local.node.gate

@@ -30,6 +30,7 @@ async def revoke(listing, _, grant_id):
         await listing.end(report, [grant_id], "the grant")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("command", [push, remove, revoke])
 def test_a_command_covers_the_transfer_or_fails(local, command):
     adds_grant(local, local.hospital, local.hospital)

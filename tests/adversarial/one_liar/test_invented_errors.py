@@ -15,11 +15,11 @@ from tests.support.boards.processes import derive, guarded
 from tests.support.cluster import KEY
 from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import bobs_profile, on_wire, push, warnings, with_bob
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.lies import liar
 from tests.support.rights.services import owners
 
-__all__ = ["guarded", "older", "owners", "scene", "with_bob"]
+__all__ = ["guarded", "owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 class DeniesOwners(liar.Liar):
@@ -84,6 +84,7 @@ async def test_no_error_hides_the_id_of_a_destruction(scene, monkeypatch):
     assert f"key cancel {kept[0]}" in raised.value.next_step
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("reason", [Reason.NOT_FOUND, Reason.STATE])
 async def test_no_error_passes_for_a_cancellation(scene, monkeypatch, reason):
     step = "The ledger has cancelled this id. If you mistyped it, your ceremony goes on."

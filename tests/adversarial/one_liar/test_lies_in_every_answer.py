@@ -1,12 +1,11 @@
 """Runs the main uses while one custodian of three lies, for each of its answers and each lie (G6, G8).
 
-The coordinator is honest. ``make test`` tells a few lies. With KEYQUORUM_SOAK, each use first runs without a lie, and
+The coordinator is honest. CI tells a few lies. In ``make soak``, each use first runs without a lie, and
 then once for each false form of each answer that the custodian gave.
 """
 
 from __future__ import annotations
 
-import os
 import re
 import time
 import traceback
@@ -22,7 +21,6 @@ from tests.support.lies.custodian.processes import LIAR, REHEARSAL, Script
 from tests.support.lies.custodian.uses import USES, furnish
 from tests.support.lies.stage import Person, open_stage
 
-SOAK = "KEYQUORUM_SOAK" in os.environ
 SHARE, STATEMENT = "Custodian/Release:share", "LedgerCopies/State.statement.signed.json"
 ALWAYS = [
     ("job", "Custodian/GetWindow.statement garbled"),
@@ -105,13 +103,15 @@ def matrix(tmp_path_factory):
         yield Matrix(stage, script, folder)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("use", "lie"), ALWAYS)
 def test_a_use_withstands_a_lie(matrix, use, lie):
     assert matrix.fault(use, lie) == ""
     assert matrix.told == [lie]
 
 
-@pytest.mark.skipif(not SOAK, reason="takes hours; set KEYQUORUM_SOAK")
+@pytest.mark.sampled(2)
+@pytest.mark.soak
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("use", USES)
 def test_a_use_withstands_every_lie(matrix, use):

@@ -24,6 +24,7 @@ __all__ = ["founded", "scene"]
 SANCTIONS = "sanctions-list"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("twin", ["medic\u0430l", "medi\u034fcal", "medical\ufe0f"])
 def test_a_policy_shows_letters_that_look_alike_or_are_invisible(scene, twin):
     """The change looks like an indentation, and permits simulated hardware."""
@@ -84,6 +85,7 @@ def withheld_sanction(scene, monkeypatch, *, strips):
     return first
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("strips", [False, True])
 def test_apply_prolongs_only_what_the_file_describes(scene, monkeypatch, strips):
     first = withheld_sanction(scene, monkeypatch, strips=strips)

@@ -19,7 +19,7 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from tests.support.data_sets import SECRET
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
-from tests.support.keys.live_cluster import older, scene
+from tests.support.keys.live_cluster import scene, upgraded_cluster
 from tests.support.logs.reads_in_a_fork import TwoQuorums
 from tests.support.rights.services import owners
 from tests.support.rights.successors import dora, heir, local
@@ -27,7 +27,7 @@ from tests.support.rights.transfers import adds_grant
 from tests.support.scenes.changes import owners_change
 from tests.support.scenes.gate import START
 
-__all__ = ["dora", "heir", "local", "older", "owners", "scene", "with_bob"]
+__all__ = ["dora", "heir", "local", "owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 def accepting_routes(quorums, keys, header):
@@ -54,6 +54,7 @@ def reader(local, who):
     return local.heir if who == "heir" else local.committee.owner
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("who", ["heir", "grantee"])
 def test_a_retired_key_does_not_take_a_listed_name(local, who):
     adds_grant(local, local.hospital, local.hospital)
@@ -65,6 +66,7 @@ def test_a_retired_key_does_not_take_a_listed_name(local, who):
     assert not accepting_routes(quorums, reader(local, who), false)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("who", ["heir", "grantee"])
 def test_a_former_member_does_not_take_a_listed_name(local, who):
     adds_grant(local, local.hospital, local.hospital)

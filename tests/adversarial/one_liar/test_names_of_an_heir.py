@@ -26,12 +26,12 @@ from keyquorum_protos.v1 import reviews_pb2 as pb
 from tests.support.ceremonies import refused
 from tests.support.data_sets import SECRET
 from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.rights.services import owners
 from tests.support.rights.successors import dora, heir
 from tests.support.rights.teams import own
 
-__all__ = ["dora", "heir", "older", "own", "owners", "scene", "with_bob"]
+__all__ = ["dora", "heir", "own", "owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 async def test_a_request_is_not_for_an_heirs_other_name(owners, dora, heir, monkeypatch, tmp_path):
@@ -97,6 +97,7 @@ async def test_a_member_reads_no_data_of_an_heirs_other_name(owners, heir, monke
     assert "DELEGATION" in refusal
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("use", ["job", "result", "job key"])
 def test_a_delegation_opens_nothing_of_another_name(own, use):
     keys = PublicKeys("ward", "owner", own.hospital.identity.public, own.hospital.recipient.public)

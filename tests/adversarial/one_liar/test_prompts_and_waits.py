@@ -73,6 +73,7 @@ def test_apply_waits_for_a_list_that_an_outage_has_delayed(scene, monkeypatch):
     assert "Waiting: the custodians' decision on members" in apply_after_an_outage(scene, monkeypatch, in_ledger)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("scene", ["older"], indirect=True)
 @pytest.mark.parametrize("release", ["0.1", "0.3"])
 def test_apply_ends_in_an_upgraded_cluster(scene, monkeypatch, release):

@@ -23,6 +23,7 @@ def test_one_replaced_key_and_one_present_key_forge_no_result(site):
     assert caught.value.reason is Reason.NO_QUORUM
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("keys", ["old", "new"])
 def test_only_a_job_with_data_has_a_held_result(site, keys):
     signers = {name: getattr(site, keys)[name] for name in ("is-1", "no-1")}
@@ -33,6 +34,7 @@ def test_only_a_job_with_data_has_a_held_result(site, keys):
         site.unpack_held(signers)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("real_log", [False, True], ids=["its own log", "the real worker's log"])
 def test_an_earlier_quorum_without_the_jobs_key_forges_no_held_result(site, real_log):
     with pytest.raises(KeyquorumError) as caught:

@@ -14,11 +14,11 @@ from tests.support.ceremonies import order
 from tests.support.custodian import build_committee
 from tests.support.keys.earlier_quorums import give_policy
 from tests.support.keys.erasures import approving
-from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene, upgraded_cluster
 from tests.support.keys.lying_custodians import LIAR, NO, destroy, four, refuses, resume, until
 from tests.support.scenes.ceremony_scene import open_scene, refusal
 
-__all__ = ["four", "older", "scene"]
+__all__ = ["four", "older", "scene", "upgraded_cluster"]
 
 
 async def still_open(scene):

@@ -24,14 +24,14 @@ from tests.support import policies
 from tests.support.ceremonies import refused
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.former_members import everywhere, forge
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.rights.services import owners
 from tests.support.rights.successors import dora, granted_job, heir, local
 from tests.support.rights.transfers import AlicesService
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.gate import START
 
-__all__ = ["dora", "heir", "local", "older", "owners", "scene", "with_bob"]
+__all__ = ["dora", "heir", "local", "owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 def test_a_worker_enforces_a_grant_between_an_heirs_names(local):

@@ -100,6 +100,7 @@ def test_apply_waits_for_what_it_has_compared_during_an_outage(scene, monkeypatc
     assert ("ROLLBACK" in said) == is_replaced, said
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("signers", [["olga"], ["per", "quinn"]])
 def test_a_file_without_machines_does_not_ignore_a_withheld_first_inventory(scene, monkeypatch, signers):
     stated(scene, monkeypatch)

@@ -15,7 +15,7 @@ from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
 from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.logs.reads_in_a_fork import TwoQuorums
 from tests.support.rights.services import owners
 from tests.support.rights.sessions import session_of
@@ -25,7 +25,7 @@ from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.gate import START
 from tests.support.scenes.transitions import vouch
 
-__all__ = ["dora", "heir", "local", "older", "owners", "scene", "with_bob"]
+__all__ = ["dora", "heir", "local", "owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 def hidden_transfer(local):
@@ -72,6 +72,7 @@ def test_a_givers_decoy_hides_no_grant_from_a_refusal(local, owner, name):
     assert Grant.peek(grant).id in [each.id for each in asyncio.run(listing.grants_to(header.digest, "alice"))]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_inherited", [False, True])
 async def test_an_heir_uses_one_name_for_two_owners(owners, dora, heir, tmp_path, is_inherited):
     async with connect(owners.scene) as alice, bobs_profile(owners.scene) as bob:

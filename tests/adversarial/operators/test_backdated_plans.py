@@ -17,6 +17,7 @@ __all__ = ["scene"]
 DAY = 86400
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("days_back", [0, 7])
 def test_a_backdated_plan_does_not_make_an_epoch_old_enough_to_erase(tmp_path, days_back):
     rule = (
@@ -38,6 +39,7 @@ def test_a_backdated_plan_does_not_make_an_epoch_old_enough_to_erase(tmp_path, d
         committee.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("days_back", [0, 1])
 def test_a_backdated_rotation_gives_a_former_owner_no_epoch(scene, days_back):
     old = by_hand(scene)

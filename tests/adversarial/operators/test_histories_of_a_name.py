@@ -143,6 +143,7 @@ def releases(node, key_id):
     return True
 
 
+@pytest.mark.sampled
 @pytest.mark.timeout(3600)
 def test_no_history_gives_away_or_loses_an_epoch():
     count = 300 if os.environ.get("KEYQUORUM_SOAK") else 10

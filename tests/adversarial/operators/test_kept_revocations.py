@@ -20,6 +20,7 @@ def lose(world, content):
     world.continues(*before)
 
 
+@pytest.mark.sampled(1)
 def test_it_outlasts_a_new_roster_and_another_continuation(world):
     lose(world, revoke(world, None, world.thief))
     enter(world.committee, revoke(world, None, Y))
@@ -29,6 +30,7 @@ def test_it_outlasts_a_new_roster_and_another_continuation(world):
     assert answer(world) is Reason.REVOKED
 
 
+@pytest.mark.sampled(1)
 def test_it_outlasts_a_lost_repetition_and_lift(world):
     lose(world, revoke(world, None, world.thief))
     before = list(world.committee.ledger.contents)
@@ -39,6 +41,7 @@ def test_it_outlasts_a_lost_repetition_and_lift(world):
     assert answer(world) is Reason.REVOKED
 
 
+@pytest.mark.sampled(1)
 def test_a_lift_that_a_kept_list_blocks_is_not_in_force(world):
     enter(world.committee, base := revoke(world, None, world.thief))
     lose(world, revoke(world, base, X))
@@ -49,6 +52,7 @@ def test_a_lift_that_a_kept_list_blocks_is_not_in_force(world):
     assert in_force(world, last)
 
 
+@pytest.mark.sampled(1)
 def test_nothing_is_in_force_in_a_log_that_is_not_approved(world):
     c, before = world.committee, list(world.committee.ledger.contents)
     world.miss_decisions()
@@ -59,6 +63,7 @@ def test_nothing_is_in_force_in_a_log_that_is_not_approved(world):
     assert not in_force(world, new)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("repeated", [False, True])
 def test_it_outlasts_a_lift_that_was_signed_before_it(world, repeated):
     c, first = world.committee, revoke(world, None, world.thief)
@@ -76,6 +81,7 @@ def test_it_outlasts_a_lift_that_was_signed_before_it(world, repeated):
     assert answer(world) == "ok"
 
 
+@pytest.mark.sampled(1)
 def test_it_outlasts_an_earlier_lift_whose_clock_was_a_minute_ahead(world):
     c = world.committee
     enter(c, first := revoke(world, None, world.thief))

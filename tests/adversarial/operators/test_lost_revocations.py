@@ -11,6 +11,7 @@ from tests.support.scenes.changes import ask, enter
 __all__ = ["world"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("first", [True, False])
 def test_a_kept_revocation_outlasts_an_unrelated_one(world, first):
     c, thief = world.committee, world.hospital.identity.public.fingerprint

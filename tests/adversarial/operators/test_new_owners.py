@@ -73,6 +73,7 @@ def test_a_new_list_ends_the_pause_between_two_looks_at_the_board(scene, monkeyp
     assert pauses[0] < 1
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("digest", "copied_at", "outcome", "ends_at"),
     [("members", 3, Outcome.IN_FORCE, 3), ("members", 99, Outcome.DECIDED, 6), ("policy", 3, Outcome.DECIDED, 1)],

@@ -59,6 +59,7 @@ def test_a_recovery_takes_no_epoch_from_the_first_listed_owner(scene):
     assert (len(scene.node.control.earlier("dora")), everywhere(scene, dora, "key-1")) == (1, {"ok"})
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("by_operators", [False, True])
 @pytest.mark.parametrize("kept_comes_first", [False, True])
 def test_a_kept_transfer_does_not_undo_a_later_one(scene, by_operators, kept_comes_first):

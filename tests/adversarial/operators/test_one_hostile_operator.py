@@ -84,6 +84,7 @@ def test_each_other_leaf_of_each_kind_of_document_gives_a_line(scene):
         assert len(tried) > 6
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("member", ["operator olga", "custodian ch-1", "owner alice", "owner bob"])
 def test_true_words_with_a_false_digest_are_not_signed(scene, member):
     request, body = scene.request(member.split()[1]), scene.board.register.members()
@@ -117,6 +118,7 @@ def test_other_line_breaks_in_certificates_are_shown_and_stop_no_node(scene):
     assert client.read()  # gRPC takes such a root
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("size", "fit"), [(2_800_000, 2), (1, 5)])
 def test_an_operator_fills_only_its_own_share_of_the_board(scene, monkeypatch, size, fit):
     monkeypatch.setattr("keyquorum_coordinator.board.store.MAX_PER_SIGNER", 5)
@@ -140,6 +142,7 @@ def test_later_proposals_do_not_hide_a_removal(scene):
     assert scene.inbox("quinn").sign(roster.digest).state == "complete"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("version", [2**53 - 1, 1001])
 def test_a_proposal_that_cannot_be_followed_stops_no_plan(scene, version):
     body = scene.board.register.members()

@@ -52,6 +52,7 @@ def finish(scene, transfer):
     assert got == (Reason.SIGNATURE if "dora" in scene.node.owners.all() else Reason.UNKNOWN_OWNER)
 
 
+@pytest.mark.sampled(1)
 @modes
 def test_an_old_transfer_gets_no_keys_of_the_next_owner(scene):
     scene.joins(old := by_hand(scene))
@@ -71,6 +72,7 @@ def test_an_old_transfer_gets_no_keys_of_the_first_listed_owner(scene):
     finish(scene, transfer)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("mode", ["shown", "withheld"])
 @pytest.mark.parametrize("how", ["apart", "together", "relisted"])
 def test_a_removed_owner_releases_no_epoch(scene, how):
@@ -103,6 +105,7 @@ def test_a_removed_owner_releases_no_epoch(scene, how):
     assert counted(scene) == [("dora", 1)]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("mode", ["shown", "withheld"])
 @pytest.mark.parametrize("lost", [0, 1, 2])
 def test_a_removal_outlasts_a_continuation(scene, lost):
@@ -138,6 +141,7 @@ def first_list(scene):
     enter(scene.committee, scene.order("members", {}))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_earlier_list", [False, True])
 def test_a_lost_removal_holds_when_it_is_repeated_until_the_admin_adds_the_owner(scene, has_earlier_list):
     committee = scene.committee
@@ -157,6 +161,7 @@ def test_a_lost_removal_holds_when_it_is_repeated_until_the_admin_adds_the_owner
     assert scene.asks(by_hand(scene)) == "ok"
 
 
+@pytest.mark.sampled(1)
 @modes
 def test_no_transfer_is_counted_while_another_identity_may_be_listed(scene):
     old = by_hand(scene)
@@ -173,6 +178,7 @@ def test_owner_add_lets_a_custodian_without_the_request_count_a_transfer(scene):
     assert scene.node.control.acting_for("dora") == "bob"
 
 
+@pytest.mark.sampled(1)
 @modes
 def test_an_owner_stays_removed_when_its_name_returns_to_an_earlier_request(scene):
     first = scene.joins(fresh(scene))
@@ -181,6 +187,7 @@ def test_an_owner_stays_removed_when_its_name_returns_to_an_earlier_request(scen
     assert scene.asks(dora) == Reason.UNKNOWN_OWNER
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("accept", ["automatic", "review"])
 def test_a_transfer_outlasts_the_removal_of_its_giver(scene, accept):
     scene.joins(fresh(scene))
@@ -192,6 +199,7 @@ def test_a_transfer_outlasts_the_removal_of_its_giver(scene, accept):
     assert len(scene.offers()) == 3
 
 
+@pytest.mark.sampled(1)
 @modes
 def test_an_older_list_does_not_undo_a_removal_that_the_admin_has_installed(scene):
     request = scene.joins(dora := by_hand(scene))
@@ -225,6 +233,7 @@ def test_a_server_notices_a_third_identity_while_the_coordinator_is_silent(scene
     assert [len(each.waiting.offers()) for each in scene.committee.nodes.values()] == [0, 1, 1]
 
 
+@pytest.mark.sampled(1)
 @modes
 def test_no_transfer_is_counted_while_the_last_listed_owner_could_return(scene):
     scene.joins(fresh(scene))
@@ -244,6 +253,7 @@ def test_a_transfer_outlasts_the_file_of_its_giver(scene):
     assert len(scene.offers()) == 3
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("returns_with", "reason"), [("old", Reason.UNKNOWN_OWNER), ("new", Reason.POLICY)])
 def test_a_returning_owner_gets_no_epoch_of_the_holder_in_between(scene, monkeypatch, returns_with, reason):
     first = scene.joins(dora := by_hand(scene))
@@ -269,6 +279,7 @@ def test_a_withheld_decoy_gives_a_stranger_no_epoch_and_takes_no_earlier_one(sce
     assert [scene.asks(stranger, key_id=each) for each in ("key-1", "key-3")] == [Reason.POLICY] * 2
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("mode", ["shown"])
 @pytest.mark.parametrize("listed", ["never", "openly", "unseen"])
 def test_an_earlier_holder_gets_no_epoch_of_an_owner_whose_file_is_gone(scene, listed):
@@ -288,6 +299,7 @@ def test_an_earlier_holder_gets_no_epoch_of_an_owner_whose_file_is_gone(scene, l
     assert scene.asks(stranger, key_id="key-3") == "ok"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("mode", ["shown"])
 @pytest.mark.parametrize("knows_requests", [True, False])
 def test_a_second_holder_passes_on_its_own_epochs_and_no_others(scene, knows_requests):

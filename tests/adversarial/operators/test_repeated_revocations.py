@@ -12,6 +12,7 @@ from tests.support.boards.revocations import in_use, run
 __all__ = ["founded", "scene"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("source", ["board", "lapsed"])
 def test_an_entry_that_the_ledger_lacks_is_not_called_revoked(scene, monkeypatch, source):
     real, second = two_lists(scene)

@@ -58,6 +58,7 @@ def test_a_new_document_leaves_room_for_all_signatures(scene):
     assert len(sign_bulletin(largest, strangers())) <= MAX_DOCUMENT
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("excess", ["bytes", "signers"])
 def test_what_an_earlier_release_has_stored_stops_no_one(scene, excess):
     keys, more = [key_of(scene, each) for each in OPERATORS], strangers()
@@ -81,6 +82,7 @@ def test_a_roster_stays_readable_with_more_signers_than_an_envelope_holds(scene)
     assert Board(scene.board.config).register.roster == made
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("form", [bytes, without_hints])
 @pytest.mark.parametrize("by_per", [False, True])
 def test_invented_operators_do_not_multiply_the_work(scene, monkeypatch, form, by_per):
@@ -108,6 +110,7 @@ def test_a_file_needs_no_hints(scene):
     assert scene.inbox("olga").add(envelope).signed_by == ("per",)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("caller", "size", "fit"), [("member", 780_000, 1), ("link", 780_000, 4), ("member", 1, 2), ("link", 1, 8)]
 )

@@ -19,6 +19,7 @@ from tests.support.scenes import transitions as t
 from tests.support.scenes.changes import enter, let_ledger_decide
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", ["witness", "log"])
 def test_the_courier_does_not_choose_the_roster_of_unpack(tmp_path, monkeypatch, capsys, change):
     site = Site.__new__(Site)

@@ -17,6 +17,7 @@ from tests.support.scenes.changes import enter
 __all__ = ["cluster", "world"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["away", "disk", "backup"])
 def test_a_custodian_that_skips_a_lift_catches_up(world, tmp_path, how):
     c = world.committee

@@ -78,6 +78,7 @@ def list_in_use(scene, void):
     return found
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("slot", [CUSTODIANS_POLICY, COORDINATORS_POLICY, MEMBERS, "issuers"])
 def test_apply_follows_the_ledgers_version(scene, monkeypatch, slot):
     second = next_members(scene, kind="issuers", body={}, replaces="")  # the file does not describe it
@@ -101,6 +102,7 @@ def test_apply_takes_no_lift_from_a_void_list(scene):
     assert revocations.body_after_void(second, void) == second.body
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("answers", [(True,), (False, True)], ids=["keep", "cancel"])
 def test_revoke_follows_the_ledgers_version(scene, monkeypatch, answers):
     void = stranded_lists(scene, monkeypatch)

@@ -54,6 +54,7 @@ def kept_back(scene, giver, heir, **more):
     return words
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["kept back", "never ends", "revoked", "own limit"])
 def test_a_former_heir_sets_no_limit_for_the_next_owner(scene, how):
     first, former, spare, victim = doras(scene, 4)
@@ -85,6 +86,7 @@ def test_a_new_owner_gets_no_limit_of_a_chain_that_it_has_not_inherited(scene):
     assert slots(scene, victim) == "ok"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("other_began", ["later", "earlier"])
 def test_another_identitys_transfer_lifts_no_limit(scene, other_began):
     first, heir, other, spare = doras(scene, 4)
@@ -105,6 +107,7 @@ def test_another_identitys_transfer_lifts_no_limit(scene, other_began):
     assert (slots(scene, heir), oldest(scene, heir)) == (Reason.EPOCH, [2, 2]), "lifted"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("disturbs", [True, False])
 def test_a_former_heir_cancels_no_later_recovery(scene, disturbs):
     carol, second = scene.admit("carol"), replace(scene.hospital, identity=Identity.generate())
@@ -177,6 +180,7 @@ def held(scene):
     return [bool(dependents(n.keystore, "key-3", 1)) for n in scene.committee.nodes.values()]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("delayed", [False, True])
 def test_an_allowed_epoch_is_kept_whenever_the_transfer_ends(scene, monkeypatch, delayed):
     first, heir = doras(scene, 2)

@@ -29,6 +29,7 @@ def hide(scene, first):
     return post(scene, second, "per")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("quorum", [True, False])
 def test_a_proposal_is_never_the_base_of_a_difference(scene, monkeypatch, quorum):
     if quorum:
@@ -59,6 +60,7 @@ def revoke(scene, monkeypatch, real, at_coordinator):
     return scene.client("quinn", "revoke", "job", JOB, "--reason", "routine", "--unknown")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("holder", ["board", "coordinator"])
 @pytest.mark.parametrize(
     "answers", [(), (False, False), (False, True), (True,)], ids=["script", "no", "cancel", "keep"]
@@ -92,6 +94,7 @@ def test_revoke_follows_a_list_of_others_that_is_about_to_enter(scene, monkeypat
     assert [each.replaces for each in scene.board.register.proposals] == [first.digest]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("fault", [{"replaces": "a" * 64}, {"last_moment": 1}])
 def test_a_void_version_far_ahead_can_be_followed(scene, monkeypatch, fault):
     last = scene.board.register.accepted[CUSTODIANS_POLICY]
@@ -125,6 +128,7 @@ def test_no_second_roster_is_signed_if_the_first_completes_after_the_plan(scene,
     posted.assert_not_called()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("form", ["other line breaks", "in a chain"])
 def test_rekey_refuses_the_old_tls_key_in_any_form(scene, monkeypatch, form):
     roster = scene.board.register.roster

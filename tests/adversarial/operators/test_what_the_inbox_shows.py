@@ -74,6 +74,7 @@ def test_a_large_honest_document_shows_exactly_its_changes():
     assert len(differences(None, before)) == 24_002
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("signers", [("olga", "per"), ("per",)], ids=["complete", "proposed"])
 def test_a_document_in_full_shows_what_it_lacks(scene, monkeypatch, signers):
     stated_by(scene, monkeypatch)
@@ -89,6 +90,7 @@ def test_a_document_in_full_shows_what_it_lacks(scene, monkeypatch, signers):
     ]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lost", [False, True], ids=["removed", "lost"])
 def test_a_refused_request_returns_with_its_refusal(scene, lost):
     bob = scene.request("bob")

@@ -36,6 +36,7 @@ def held(scene):
         return held_back(node)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lies", [False, True])
 @pytest.mark.parametrize("earlier", [(), (("alice", "bob"), ("alice",))])
 def test_an_owner_that_is_awaited_during_a_backup_comes_after_the_restore(scene, lies, earlier):
@@ -89,6 +90,7 @@ def test_an_unknown_member_in_a_request_holds_no_list_back(scene):
         assert (held(scene), "bob" in owners_at(scene)) == ((), True)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lies", [False, True])
 def test_the_gate_refuses_a_removed_owner_that_was_added_by_hand(tmp_path, monkeypatch, lies):
     made, register = transfers.Scene(tmp_path / "c"), transfers.Register
@@ -112,6 +114,7 @@ def add_by_hand(scene, folder):
     assert "Added" in command(keyquorum_custodian.cli.app, "owner", "add", file, "--dir", scene.root / "ch-1")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["removed", "replaced"])
 @pytest.mark.parametrize("added", ["before its list", "after its list"])
 @pytest.mark.parametrize("accept", ["automatic", "review"])

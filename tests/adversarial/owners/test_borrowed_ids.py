@@ -159,6 +159,7 @@ async def test_a_member_who_knows_a_files_key_cannot_borrow_its_id(owner):
     assert await encryption.ids_of(owner.session, path, ending=False) == {("key-1", 2): [moved.content_id]}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("shared_by", ["no one", "a team", "a transfer"])
 async def test_an_id_of_release_2_ends_only_if_no_one_else_can_have_written_it(owner, monkeypatch, shared_by):
     await owner.register(OF_RELEASE_2)
@@ -206,6 +207,7 @@ async def test_the_id_in_a_header_is_refused_where_it_cannot_end_the_registratio
     assert owner.registered() == set()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("damage", [lambda it: it[:-1], lambda it: it[:-1] + bytes([it[-1] ^ 1]), lambda it: it + b"x"])
 async def test_a_damaged_copy_does_not_end_an_id_of_release_2(owner, monkeypatch, caplog, damage):
     await owner.register(OF_RELEASE_2)

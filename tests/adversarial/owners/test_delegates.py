@@ -164,6 +164,7 @@ def test_neither_a_member_nor_its_team_approves_the_members_request(own, tmp_pat
 # -- limits ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("action", ["submit", "results", "use-data", "decrypt"])
 def test_each_action_is_needed(team, action):
     requests = {
@@ -250,6 +251,7 @@ def lists_alice(team, request):
     return team.operators_sign("members", {"owner alice": request})
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "removal", ["by hand", "from the list", "her name is reused", "another has joined", "another has joined unseen"]
 )
@@ -278,6 +280,7 @@ def test_a_member_whom_only_the_operators_have_removed_gets_no_key_and_releases_
     assert needs(own) == [(0, until)]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("member", ["added by hand", "listed", "removed afterwards", "revoked afterwards"])
 def test_a_member_releases_an_epoch_unless_a_running_custodian_knows_of_her_removal(own, member):
     if member != "added by hand":
@@ -300,6 +303,7 @@ def test_a_member_whose_revocation_an_admin_has_installed_releases_no_epoch(own)
     assert needs(own) == [(1, 0)]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["removed", "revoked", "no longer delegated", "withdrawn"])
 @pytest.mark.parametrize("repeated", [False, True], ids=["not repeated", "just before it is repeated"])
 def test_a_member_whose_end_a_continuation_has_left_out_releases_no_epoch(own, how, repeated):
@@ -319,6 +323,7 @@ def test_a_member_whose_end_a_continuation_has_left_out_releases_no_epoch(own, h
     assert needs(own) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("entered", ["after its end", "after its end, in a new log", "in time, but read later"])
 def test_a_member_releases_an_epoch_only_before_its_delegation_ends(own, entered):
     """The coordinator chooses the time in a leaf."""
@@ -379,6 +384,7 @@ def test_only_a_member_who_may_store_changes_names_and_releases_epochs(team):
     assert team.takes(team.alice.identity, named)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("change", [DEREGISTER, POSTPONE])
 @pytest.mark.parametrize("limit", [{}, {"names": ("open",)}, {"classifications": ("public",)}])
 def test_a_member_with_only_some_data_cannot_release_the_epoch_of_all(team, change, limit):
@@ -401,6 +407,7 @@ def test_a_token_that_someone_saw_is_useless_with_another_identity(team):
     assert "another audience" in team.refuses(team.asks(thief), "TOKEN", "delegate").message
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("claims", "reason"),
     [

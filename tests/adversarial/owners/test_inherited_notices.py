@@ -95,6 +95,7 @@ def test_an_heir_releases_nothing_after_the_admin_has_given_the_name_to_a_third(
     assert counted(scene) == [("hospital", 1)]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("by_operators", [False, True])
 def test_an_heir_opens_age_files_of_the_retired_identitys_recipients(scene, by_operators):
     def opens(keys, to):

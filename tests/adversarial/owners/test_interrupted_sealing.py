@@ -69,7 +69,7 @@ class Body(io.RawIOBase):
         return self.block.readinto(buffer)
 
 
-@pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="takes minutes: make soak")
+@pytest.mark.soak
 @pytest.mark.timeout(3600)
 def test_100_gib_with_five_kills_and_constant_memory():
     vectors, memory = load("data-set"), []

@@ -57,10 +57,11 @@ from tests.support.keys.live_cluster import (
     older,
     printed,
     scene,
+    upgraded_cluster,
 )
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["older", "scene"]
+__all__ = ["older", "scene", "upgraded_cluster"]
 
 
 async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(scene, monkeypatch, tmp_path):

@@ -176,6 +176,7 @@ def require_agreement(world, story):
     assert (KEY in status and status[KEY].works) == any(quorum.is_qualified(real[x]) for x in CLASSIFICATIONS), story
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_status_agrees_with_real_attempts(world, seed):
     chance, story = Chance(world, seed), []

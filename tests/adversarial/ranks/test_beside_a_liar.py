@@ -1,6 +1,5 @@
 """Jobs on two machines while a custodian lies or the cluster changes."""
 
-import os
 import shutil
 import sys
 
@@ -18,7 +17,6 @@ from tests.support.jobs.ranks import KEY, client, command, lines, second, submit
 
 __all__ = ["client", "job", "second"]
 
-soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes: make soak")
 TALK = "(OUT / 'other').write_text(exchange(str(RANK)))"
 TALKED = {"other": b"1", "rank-1/other": b"0"}
 
@@ -40,7 +38,7 @@ def cause(running, *faults):
         (running.layout.root / name).touch()
 
 
-@soak
+@pytest.mark.soak
 def test_ranks_outlast_a_rotation_and_a_new_roster_beside_a_liar(running, client, job, tmp_path):
     cause(running, "lie")
     layout, made = running.layout, tmp_path / "roster.json"
@@ -60,7 +58,7 @@ def test_ranks_outlast_a_rotation_and_a_new_roster_beside_a_liar(running, client
     assert NEXT_ATTEMPT not in b"".join(client.logs(submitted))
 
 
-@soak
+@pytest.mark.soak
 def test_all_ranks_stop_when_their_job_is_revoked(running, second, client, job, capsys):
     cause(running, "lie")
     submitted = submit(running, client, job, "print('begun', flush=True); time.sleep(100)")

@@ -50,6 +50,7 @@ async def released(running, names):
     return job, ranks
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["at work", "shares its name", "says it is done"])
 async def test_a_revoked_rank_ends_the_attempt_although_it_renews_no_lease(running, how):
     """With a broken enclave, it can claim any lease. So only the coordinator can take it out of the network."""

@@ -45,6 +45,7 @@ from tests.support.scenes.transitions import (
 __all__ = ["cluster", "own"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("five", [False, True])
 def test_the_first_release_after_an_approval_obeys_kept_revocations(tmp_path, five):
     c = made(tmp_path, *((FIVE, {"at_least": 3}) if five else ()))
@@ -82,6 +83,7 @@ def test_the_first_ceremony_after_an_approval_obeys_a_kept_cancellation(tmp_path
     c.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("same_origin", [True, False])
 def test_cosignatures_of_a_new_log_decide_nothing_in_the_old_one(tmp_path, same_origin):
     c = made(tmp_path, FIVE, {"at_least": 3})
@@ -145,6 +147,7 @@ def test_no_undecided_lift_applies_in_an_undecided_continuation(cluster):
     assert cluster.node.changes.decided_size == 0
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("other", ["unreadable", "lift"])
 def test_accepted_revocation_in_an_undecided_continuation(cluster, other):
     c, owner = cluster.committee, cluster.committee.owner.identity.public.fingerprint
@@ -156,6 +159,7 @@ def test_accepted_revocation_in_an_undecided_continuation(cluster, other):
     assert cluster.ask() is Reason.REVOKED
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("forged", [True, False])
 def test_a_replacement_ignores_a_thiefs_handover(tmp_path, forged):
     c = build_committee(tmp_path, clock=Clock())
@@ -238,6 +242,7 @@ def test_a_kept_removal_at_the_first_request(own):
     own.refuses(own.asks(own.alice), "DELEGATION", "delegate")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("restart", [False, True])
 def test_fresh_cosignatures_on_an_old_part(tmp_path, restart):
     c = with_witness(tmp_path)
@@ -289,6 +294,7 @@ def test_no_approval_leads_back_to_an_earlier_log(tmp_path):
     c.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["witness", "five"])
 def test_nothing_is_in_force_while_a_removal_is_undecided(tmp_path, how):
     if how == "five":

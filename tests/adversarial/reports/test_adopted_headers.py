@@ -18,10 +18,10 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.keys.earlier_quorums import bobs_profile, kept, member, on_wire, push, show, warnings, with_bob
 from tests.support.keys.former_members import everywhere
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.rights.services import owners
 
-__all__ = ["older", "owners", "scene", "with_bob"]
+__all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
 AS_ALICE = 'acts_for = "alice"\n'
 
 

@@ -36,9 +36,9 @@ from tests.support.keys.earlier_quorums import (
 )
 from tests.support.keys.false_sealing_keys import scene as five
 from tests.support.keys.false_sealing_keys import two_lie
-from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene, upgraded_cluster
 
-__all__ = ["five", "older", "scene"]
+__all__ = ["five", "scene", "upgraded_cluster"]
 
 
 async def grow_only(scene):
@@ -87,6 +87,7 @@ async def test_a_planted_certificate_ends_with_its_roster(scene, tmp_path):
         assert (await client._session.made_for(client._session.connection(), "key-1", 2)).quorum == real.quorum
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("to_epoch", [None, 2])
 async def test_rewrap_moves_no_file_to_an_earlier_rule(scene, tmp_path, to_epoch):
     """Epoch 2 has "3 of 3", epoch 3 has "2 of 3", and the roster has "3 of 5"."""
@@ -132,6 +133,7 @@ async def data_verdict(scene):
     return data, status
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["destroyed", "invented"])
 async def test_the_status_shows_no_dead_data_as_working(scene, monkeypatch, tmp_path, how):
     (digest, envelope), epoch = invent(scene, 2), 2 if how == "invented" else 1

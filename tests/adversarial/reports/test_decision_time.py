@@ -78,6 +78,7 @@ class Scene:
         return release(c, self.victim, request, log, signed)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("how", "what", "attack", "expected"),
     [
@@ -125,6 +126,7 @@ def test_crash_between_the_decision_time_and_the_decided_size(tmp_path, monkeypa
     s.c.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("continued", [True, False])
 def test_crash_before_the_erasure_and_then_a_continuation(tmp_path, monkeypatch, continued):
     s = Scene(tmp_path, "five", erasure)
@@ -178,6 +180,7 @@ def attempt(c, victim, corrupt, log):
     return release(c, victim, request, log, cosigned)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("how", ["five", "witness"])
 def test_an_erased_epoch_is_not_served_weeks_later(tmp_path, how, restart):

@@ -8,34 +8,31 @@ import pytest
 from keyquorum.admin.status import cluster
 from keyquorum.cluster.connection import Connection
 from keyquorum_coordinator.ceremonies.driver import Driver
-from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import Step
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import description
 from keyquorum_runtime.rpc.claimed import shown
 from tests.support.custodian import build_committee
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, without_repairs
 from tests.support.keys.status import approved
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.transitions import FIVE
 
-__all__ = ["scene"]
-
 
 @pytest.fixture(params=["three", "five"])
-async def older(request, tmp_path, monkeypatch):
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
-    monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", ())
-    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
+async def scene(request, tmp_path, monkeypatch):
+    without_repairs(monkeypatch)
     how = (FIVE, {"at_least": 3}) if request.param == "five" else ()
     async with open_scene(build_committee(tmp_path / "custodians", *how), tmp_path / "coordinator") as scene:
         await scene.generate()
         async with connect(scene) as client:
             (await client.data_key("key-1", **ABOUT)).close()
+        await next_roster(scene, oldest_release=RELEASE)
         yield scene
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["retired", "destroyed"])
 async def test_last_event_held(scene, monkeypatch, then):
     """The coordinator delays only the last event of the stream."""
@@ -61,6 +58,7 @@ async def test_last_event_held(scene, monkeypatch, then):
         assert (await task).state == then
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("older", "lie"), [("three", "circuit"), ("five", "circuit"), ("five", "rotated")], indirect=["older"]
 )
@@ -120,6 +118,7 @@ async def test_retired_before_upgrade(older, monkeypatch, lie):
         assert not any(k.epoch == 1 and k.active and k.verified for k in s.keys)
 
 
+@pytest.mark.sampled(1)
 async def test_import_due_without_statements(scene, monkeypatch):
     async with connect(scene) as c:
         assert not (await c.status()).not_promised

@@ -30,10 +30,10 @@ from tests.support.keys.earlier_quorums import (
     zeros,
 )
 from tests.support.keys.invented_epochs import agents_config
-from tests.support.keys.live_cluster import ABOUT, connect, older, printed, scene
+from tests.support.keys.live_cluster import ABOUT, connect, printed, scene, upgraded_cluster
 from tests.support.scenes.transitions import successor
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 def edit_answers(monkeypatch, state=lambda _: None, status=lambda _: None):
@@ -51,6 +51,7 @@ def edit_answers(monkeypatch, state=lambda _: None, status=lambda _: None):
     monkeypatch.setattr(Connection, "unary", unary)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("end", ["destroyed", "no longer decrypt"])
 async def test_two_of_five_forge_no_ciphertext_under_an_ended_epoch(scene, end):
     rule = scene.committee.quorum

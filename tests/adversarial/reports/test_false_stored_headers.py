@@ -21,13 +21,14 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import bobs_profile, kept, member, on_wire, push, show, warnings, with_bob
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.rights.services import owners
 from tests.support.scenes.changes import owners_change
 
-__all__ = ["older", "owners", "scene", "with_bob"]
+__all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("epoch", [1, 2])
 async def test_a_removed_member_spoils_no_rewrap_of_a_stored_data_set(scene, tmp_path, monkeypatch, epoch):
     async with connect(scene) as alice, bobs_profile(scene) as bob:
@@ -61,6 +62,7 @@ async def seal(scene, alice, folder):
     return read_sealed(folder / "d.kqs")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lies", [True, False])
 async def test_a_push_registers_its_epoch(scene, tmp_path, monkeypatch, caplog, lies):
     async with connect(scene) as alice, bobs_profile(scene) as bob:

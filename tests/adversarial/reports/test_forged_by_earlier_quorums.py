@@ -50,10 +50,10 @@ from tests.support.keys.earlier_quorums import (
     with_bob,
 )
 from tests.support.keys.invented_epochs import agents_config
-from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene, upgraded_cluster
 from tests.support.ledger import MemoryLog
 
-__all__ = ["older", "scene", "with_bob"]
+__all__ = ["scene", "upgraded_cluster", "with_bob"]
 
 
 def only_liars(scene, answer, roster, change):
@@ -93,6 +93,7 @@ def forged_file(roster, path, owner, owner_identity, signer):
     return header, header.open_parts(keys)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("claim", ["signer", "owner", "nothing"])
 async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, monkeypatch, claim):
     c, stranger = scene.committee, Identity.generate()

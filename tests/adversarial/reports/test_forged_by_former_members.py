@@ -16,11 +16,11 @@ from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import KeyquorumError
 from tests.support.keys.earlier_quorums import bobs_profile, kept, member, push, show, warnings, with_bob
 from tests.support.keys.former_members import everywhere, forge
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.rights.services import owners
 from tests.support.scenes.changes import owners_change
 
-__all__ = ["older", "owners", "scene", "with_bob"]
+__all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 async def test_list_and_show_confirm_names(scene, tmp_path, monkeypatch, caplog):

@@ -6,11 +6,11 @@ from keyquorum_core.changes.owners import ListedService, ServiceValue, ended
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id
 from tests.support.keys.earlier_quorums import on_wire, push, with_bob
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import owners_change
 
-__all__ = ["folder", "older", "owners", "scene", "with_bob"]
+__all__ = ["folder", "owners", "scene", "upgraded_cluster", "with_bob"]
 
 
 async def test_an_update_under_the_givers_name_spares_the_heirs_rights(owners, folder, monkeypatch, tmp_path):

@@ -5,9 +5,9 @@ import pytest
 from keyquorum_custodian.server.calls import description
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 def hiding(monkeypatch, hidden, silent):
@@ -44,6 +44,7 @@ async def test_status_honest_outage_blames_nobody(scene, monkeypatch):
     assert [each.about for each in status.findings if "was not fetched" in each.text] == ["key-2 epoch 1"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("state", ["retired", "destroyed"])
 @pytest.mark.parametrize("suffix", ["", "x"])
 async def test_a_false_row_does_not_stand_in_for_an_active_epoch(scene, monkeypatch, state, suffix):
@@ -63,6 +64,7 @@ async def test_a_false_row_does_not_stand_in_for_an_active_epoch(scene, monkeypa
         assert any("may be incomplete" in each.text for each in (await c.status()).findings if each.critical)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("date", "silent"), [(0, "is-1"), (5, "")], ids=["active", "early"])
 async def test_a_liar_does_not_change_a_retired_epoch(scene, monkeypatch, date, silent):
     honest = description._epoch_list

@@ -7,11 +7,12 @@ import pytest
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_custodian.server.calls import description
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["canary", "rule"])
 @pytest.mark.parametrize("outage", [False, True])
 async def test_invented_epoch_in_an_invented_outage(scene, monkeypatch, lie, outage):

@@ -13,10 +13,10 @@ from keyquorum_core.operators.roster import RELEASE
 from keyquorum_runtime.rpc.claimed import shown
 from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.epochs import never_got
-from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.live_cluster import connect, next_roster, older, scene, upgraded_cluster
 from tests.support.keys.status import approved
 
-__all__ = ["older", "scene"]
+__all__ = ["older", "scene", "upgraded_cluster"]
 
 
 async def test_upgrade_roster_kept_out_of_the_ledger(older, monkeypatch):
@@ -55,6 +55,7 @@ async def test_error_after_a_decided_rotation(scene, monkeypatch):
         assert "key show" in caught.value.next_step, (caught.value.message, caught.value.next_step)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("page", ["create", "rotate"])
 async def test_console_after_a_held_outcome(scene, monkeypatch, page):
     """The coordinator only delays the last event."""

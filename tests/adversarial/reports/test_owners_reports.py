@@ -14,7 +14,7 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, DataNotice, slots_file
 from tests.support.ceremonies import refused
-from tests.support.keys.live_cluster import ABOUT, connect, older
+from tests.support.keys.live_cluster import ABOUT, connect, upgraded_cluster
 from tests.support.logs.continuations import continue_with
 from tests.support.logs.revocations import Coordinator
 from tests.support.rights.owners_changes import last
@@ -24,7 +24,7 @@ from tests.support.rights.teams import own
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import knowing_decided, withhold_decisions
 
-__all__ = ["grants", "older", "own", "owners"]
+__all__ = ["grants", "own", "owners", "upgraded_cluster"]
 
 
 def continued(team, changes):
@@ -32,6 +32,7 @@ def continued(team, changes):
     team.node = team.committee.nodes["ch-1"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("other_kept_list", [True, False])
 def test_each_kept_list_must_have_a_member(own, other_kept_list):
     c = own.committee
@@ -79,6 +80,7 @@ def test_a_grant_in_the_old_format_needs_a_decision(grants):
     refused(Reason.NO_QUORUM, asyncio.run, listing.grant(grants.header, Grant.peek(grants.grant())))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["push", "remove"])
 def test_a_name_means_nothing_while_its_kept_changes_differ(own, command):
     c, k = own.committee, Coordinator(own.committee)
@@ -100,6 +102,7 @@ def test_a_name_means_nothing_while_its_kept_changes_differ(own, command):
     refused(Reason.NOT_FOUND, asyncio.run, require_meant(session, own.header))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("refuse", ["stop", None])
 async def test_no_one_decides_a_request_for_another_owner(owners, monkeypatch, refuse):
     monkeypatch.setenv("KEYQUORUM_FOR", "security")

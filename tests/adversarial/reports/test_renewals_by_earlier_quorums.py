@@ -33,10 +33,10 @@ from tests.support.custodian import Committee
 from tests.support.fake_coordinator import share
 from tests.support.keys.earlier_quorums import LIARS, bobs_profile, grow, push, with_bob
 from tests.support.keys.invented_epochs import agents_config
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.ledger import MemoryLog
 
-__all__ = ["older", "scene", "with_bob"]
+__all__ = ["scene", "upgraded_cluster", "with_bob"]
 LEASE, AGAIN = 30, 3
 MAIN = b"import time; time.sleep(600)"
 

@@ -44,6 +44,7 @@ def copied(room, folder):
         return result.files["copy"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("differs", ["region", "code"])
 def test_a_grant_that_goes_on_is_not_reported_as_replaced(room, caplog, differs):
     data, ward = pushed(room, differs), room.ward
@@ -90,6 +91,7 @@ def test_the_status_advises_to_revoke_a_grant_to_a_removed_owner(room):
     room.clinic.grant_revoke(grant.id)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("back", [0, 1])
 def test_an_early_date_keeps_no_grant_of_release_2_alive(scene, back):
     narrow = scene.new_grant(issued_at=gate.START - back, outputs={"n": 1})
@@ -111,6 +113,7 @@ def test_one_request_gives_one_grant(room, monkeypatch):
     refused(Reason.STATE, again)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["higher version", "lower version", "cut off", "undecided", "during the call"])
 def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
     committee, thief, good = scene.committee, Identity.generate(), Identity.generate()

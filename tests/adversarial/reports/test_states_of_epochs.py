@@ -8,12 +8,13 @@ from keyquorum_coordinator.ceremonies.driver import Driver
 from keyquorum_core.ceremony.states import Step
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import description
-from tests.support.keys.live_cluster import connect, next_roster, older, scene
+from tests.support.keys.live_cluster import connect, next_roster, older, scene, upgraded_cluster
 from tests.support.keys.status import approved
 
-__all__ = ["older", "scene"]
+__all__ = ["older", "scene", "upgraded_cluster"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["retired", "destroyed", "newest-destroyed"])
 async def test_order_sent_again(scene, then):
     async with connect(scene) as c:
@@ -26,6 +27,7 @@ async def test_order_sent_again(scene, then):
         assert (await c.order_send(order)).state == then.removeprefix("newest-")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["none", "hide", "liar"])
 async def test_withheld_import_is_listed(older, monkeypatch, lie):
     monkeypatch.setattr(type(older.running.server.changes), "take_offers", AsyncMock())
@@ -54,6 +56,7 @@ async def test_withheld_import_is_listed(older, monkeypatch, lie):
         assert s.import_due
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("heard", [False, True])
 async def test_retired_before_the_upgrade_is_not_verified_as_active(older, monkeypatch, heard):
     """is-1 is honest and misses the last step. no-1 lies. ch-1 is honest and retires epoch 1."""

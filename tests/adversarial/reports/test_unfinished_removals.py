@@ -24,6 +24,7 @@ from tests.support.scenes.transitions import continue_log, vouch
 __all__ = ["cluster", "founded", "owners", "scene"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("removal", ["undecided", "lost", "decided"])
 def test_only_a_decided_removal_frees_a_name_for_a_transfer(owners, removal):
     owners.joins(fresh(owners))
@@ -39,6 +40,7 @@ def test_only_a_decided_removal_frees_a_name_for_a_transfer(owners, removal):
     assert len(owners.offers()) == (3 if removal == "decided" else 0)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("state", ["running", "restored", "new", "lost"])
 def test_an_unused_ticket_ends_whatever_the_board_remembers(scene, tmp_path, state):
     backup = shutil.copy(scene.board.memory.path, tmp_path)
@@ -60,6 +62,7 @@ def test_an_unused_ticket_ends_whatever_the_board_remembers(scene, tmp_path, sta
     assert not members.is_admitted(after, certified(board, scene, "carol"))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("late", [0, 5])
 def test_no_renewal_during_a_withdrawal_outlasts_it(scene, tmp_path, late):
     config, now = scene.board.config, int(time.time())
@@ -76,6 +79,7 @@ def test_no_renewal_during_a_withdrawal_outlasts_it(scene, tmp_path, late):
     assert not members.is_admitted(scene, stolen)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("read", ["half", "the decided changes"])
 def test_a_revoked_policy_permits_no_erasure_in_a_refused_continuation(cluster, read):
     committee = cluster.committee

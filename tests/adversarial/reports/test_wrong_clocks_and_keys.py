@@ -14,7 +14,7 @@ from keyquorum_core.changes.owners import CipherValue
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.keys.epochs import committee
-from tests.support.keys.live_cluster import connect, older
+from tests.support.keys.live_cluster import connect, upgraded_cluster
 from tests.support.logs.continuations import continue_with
 from tests.support.logs.revocations import Coordinator, revoke
 from tests.support.rights.services import TERMS, folder, owners
@@ -22,7 +22,7 @@ from tests.support.rights.transfers import alices_service, scene, template
 from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transitions import withhold_decisions
 
-__all__ = ["committee", "folder", "older", "owners", "scene", "template"]
+__all__ = ["committee", "folder", "owners", "scene", "template", "upgraded_cluster"]
 
 
 def last(c):
@@ -35,6 +35,7 @@ def ahead_by(k, seconds):
     return listing
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("ahead", [0, 3600])
 def test_no_earlier_revocation_with_a_later_date_ends_the_kept_one(scene, ahead):
     c, (value, runs) = scene.committee, alices_service(scene)
@@ -59,6 +60,7 @@ def test_no_earlier_revocation_with_a_later_date_ends_the_kept_one(scene, ahead)
     assert runs() == Reason.REVOKED
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("ahead", [0, 3600])
 def test_no_predecessor_with_a_later_date_ends_a_kept_oldest_epoch(committee, ahead):
     c, k = committee, Coordinator(committee)

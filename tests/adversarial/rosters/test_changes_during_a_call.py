@@ -18,10 +18,10 @@ from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.held_requests import hold, rotate
-from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, scene, upgraded_cluster
 from tests.support.rights.services import folder
 
-__all__ = ["folder", "older", "scene", "with_bob"]
+__all__ = ["folder", "scene", "upgraded_cluster", "with_bob"]
 
 
 async def seen_rotation(scene, client):

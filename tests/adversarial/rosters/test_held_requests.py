@@ -15,9 +15,9 @@ from keyquorum_gpu_worker.agent.leasing import Leasing
 from tests.support.client_world import job_folder
 from tests.support.keys.held_requests import end, rekey, renew
 from tests.support.keys.invented_epochs import EarlierQuorum, agents_config
-from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["older", "scene", "upgraded_cluster"]
 
 
 async def held(scene, folder, monkeypatch, work, meanwhile):

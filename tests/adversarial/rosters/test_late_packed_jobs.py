@@ -10,9 +10,9 @@ from keyquorum.jobs.packed import packing
 from keyquorum_core.errors import Reason
 from tests.support.client_world import job_folder
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 @pytest.mark.parametrize("rotation", ["before", "during", "after"])

@@ -19,11 +19,11 @@ from keyquorum_protos.v1.kubernetes_kms_pb2_grpc import KeyManagementServiceStub
 from tests.support.custodian import PASSPHRASE
 from tests.support.jobs.ciphers import five, start
 from tests.support.keys.earlier_quorums import LIARS, approved, grow, text_of
-from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene, upgraded_cluster
 from tests.support.processes.console import console_of
 from tests.support.processes.gateway import allow
 
-__all__ = ["five", "older", "scene"]
+__all__ = ["five", "scene", "upgraded_cluster"]
 
 
 async def read_only_profile(scene, monkeypatch):
@@ -109,6 +109,7 @@ async def plugin(client, folder, key="key-1", others=0):
         yield becomes
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", ["rotation", "erasure"])
 async def test_slow_checks_of_other_keys_do_not_keep_the_kms_status(scene, tmp_path, monkeypatch, change):
     honest, held = Connection.unary, asyncio.Event()

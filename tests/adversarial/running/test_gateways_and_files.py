@@ -16,10 +16,10 @@ from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE, new_roster
 from tests.support.keys.earlier_quorums import LIARS, approved, forge, grow, stub, zeros
 from tests.support.keys.held_requests import hold_answers
-from tests.support.keys.live_cluster import ABOUT, connect, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, scene, upgraded_cluster
 from tests.support.processes.gateway import allow
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 @asynccontextmanager
@@ -80,6 +80,7 @@ async def test_a_gateway_with_the_new_roster_takes_no_answer_of_replaced_keys(sc
         assert (await later).json().get("data") is None
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["seal", "job pack"])
 async def test_a_profile_warns_of_an_epoch_that_it_has_destroyed(scene, tmp_path, monkeypatch, capsys, command):
     async with connect(scene) as client:

@@ -20,10 +20,10 @@ from tests.support.board import PASSPHRASE
 from tests.support.boards.lying_board import founded, made
 from tests.support.jobs.ciphers import LIARS, five, hidden_from_one
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene, upgraded_cluster
 from tests.support.processes.console import console_of
 
-__all__ = ["five", "founded", "made", "older", "scene"]
+__all__ = ["five", "founded", "made", "older", "scene", "upgraded_cluster"]
 
 
 @asynccontextmanager

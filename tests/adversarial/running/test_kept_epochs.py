@@ -31,6 +31,7 @@ from tests.support.scenes.transitions import vouch, withhold_decisions
 __all__ = ["c", "committee", "earlier", "scene", "template"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("certificate", ["unseen", "in a fork", "kept"])
 def test_a_forks_certificate_keeps_no_epoch_out_of_the_import(tmp_path, certificate):
     """Only ch-1 admits to epoch 2. Two others have missed it, and two lie."""

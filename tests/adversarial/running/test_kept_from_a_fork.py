@@ -30,6 +30,7 @@ def is_meant(c, digest, names):
     return True
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("decided", [SECOND, ""], ids=["push", "removal"])
 def test_a_forks_push_does_not_displace_a_decided_change(c, decided):
     withheld = push(c, FIRST)

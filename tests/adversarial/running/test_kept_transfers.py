@@ -79,6 +79,7 @@ def test_a_forks_transfer_lets_no_operators_take_a_present_owners_name(c, earlie
             node.control.require_credible(theft)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("shown", [FIRST, SECOND], ids=["kept", "decided"])
 def test_a_list_warns_of_a_name_that_a_fork_disputes(c, caplog, shown):
     decide_beside_a_fork(c, push(c, SECOND), push(c, FIRST))

@@ -10,12 +10,12 @@ from keyquorum_coordinator.storage.database import Database, make_engine
 from keyquorum_core.errors import Reason
 from keyquorum_core.leaves.types import Change
 from tests.support.keys.held_requests import delay
-from tests.support.keys.live_cluster import connect, fails, next_roster, older
+from tests.support.keys.live_cluster import connect, fails, next_roster, upgraded_cluster
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import sealed
 from tests.support.scenes.transitions import approve, withhold_decisions
 
-__all__ = ["older", "owners"]
+__all__ = ["owners", "upgraded_cluster"]
 
 
 async def lose_the_push(scene, monkeypatch):

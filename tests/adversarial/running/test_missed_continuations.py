@@ -83,6 +83,7 @@ def old_log(five, request):
     return old
 
 
+@pytest.mark.sampled(1)
 def test_no_custodian_serves_the_old_log_for_days_without_a_decided_withdrawal(five, old_log):
     change = withdrawal(five)
     five.ledger.enter(change)
@@ -93,6 +94,7 @@ def test_no_custodian_serves_the_old_log_for_days_without_a_decided_withdrawal(f
     assert not (knowing_decided(five, change) and DECEIVED in serving(five))
 
 
+@pytest.mark.sampled(1)
 def test_no_withdrawal_in_the_old_log_is_called_decided_while_others_serve_without_it(five, old_log):
     change = withdrawal(five)
     old_log.enter(change)
@@ -105,6 +107,7 @@ def test_no_withdrawal_in_the_old_log_is_called_decided_while_others_serve_witho
     assert not (reported is Outcome.DECIDED and serving(five, ["ch-2", "jp-1"]))
 
 
+@pytest.mark.sampled(1)
 def test_all_serve_when_that_custodian_follows_the_continuation(five, old_log):
     restart_with(five, [DECEIVED], five.roster_envelope)
     vouch(five, keys=WITNESS)
@@ -114,6 +117,7 @@ def test_all_serve_when_that_custodian_follows_the_continuation(five, old_log):
     assert serving(five) == set(five.ids)
 
 
+@pytest.mark.sampled(1)
 def test_the_others_serve_when_that_custodian_is_removed(five, old_log):
     next_roster(five, witnesses=five.roster.independent, remove=DECEIVED)
     later(five)
@@ -166,6 +170,7 @@ def test_all_serve_when_the_two_returned_custodians_cosign(five, fork):
     assert serving(five) == set(five.ids)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("more", [{"jurisdictions": 3}, {"include": {"jurisdiction": "CH"}}], ids=str)
 def test_a_rule_with_stricter_jurisdictions_waits_for_every_custodian(five, more):
     next_roster(five, rule={"at_least": 3, **more}, witnesses=(add_witness(five),))

@@ -1,5 +1,7 @@
 """A custodian misses a roster's leaf. Later, the attacker has a quorum of the old roster, but none of the new one."""
 
+import pytest
+
 from keyquorum_core.changes.agreement import Outcome
 from tests.support.custodian import new_roster
 from tests.support.logs.missed_rosters import (
@@ -26,6 +28,7 @@ from tests.support.scenes.transitions import (
 __all__ = ["five", "grown", "three"]
 
 
+@pytest.mark.sampled(1)
 def test_no_custodian_serves_for_days_without_a_decided_withdrawal(three, grown):
     change = withdrawal(three)
     three.ledger.enter(change)
@@ -33,6 +36,7 @@ def test_no_custodian_serves_for_days_without_a_decided_withdrawal(three, grown)
     assert not (knowing_decided(three, change) and DECEIVED in serving(three))
 
 
+@pytest.mark.sampled(1)
 def test_no_withdrawal_is_called_decided_while_others_serve_without_it(three, grown):
     fork, keys = grown
     change = withdrawal(three)
@@ -43,12 +47,14 @@ def test_no_withdrawal_is_called_decided_while_others_serve_without_it(three, gr
     assert not (reported is Outcome.DECIDED and serving(three, ["jp-1", "se-1"]))
 
 
+@pytest.mark.sampled(1)
 def test_a_stricter_rule_is_decided_when_the_last_custodian_cosigns(three, grown):
     later(three)
     vouch(three, keys=grown[1])
     assert serving(three) == knowing_decided(three, three.roster_envelope) == set(three.ids)
 
 
+@pytest.mark.sampled(1)
 def test_a_stricter_rule_is_decided_when_the_absent_custodian_is_removed(three, grown):
     next_roster(three, witnesses=three.roster.independent, remove=DECEIVED)
     later(three)

@@ -32,6 +32,7 @@ def repeat(scene, giver, heir):
     enter(committee, *scene.offers())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_kept", [False, True])
 def test_a_former_owner_cannot_repeat_its_transfer_once_another_has_the_name(scene, is_kept):
     before = list(scene.committee.ledger.contents)

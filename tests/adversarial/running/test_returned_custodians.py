@@ -82,6 +82,7 @@ def returned(three, grown, request):
     return grown
 
 
+@pytest.mark.sampled(1)
 def test_a_returned_custodian_does_not_serve_for_days_without_a_decided_withdrawal(three, returned):
     change = withdrawal(three)
     three.ledger.enter(change)
@@ -89,6 +90,7 @@ def test_a_returned_custodian_does_not_serve_for_days_without_a_decided_withdraw
     assert not (knowing_decided(three, change) and DECEIVED in serving(three))
 
 
+@pytest.mark.sampled(1)
 def test_a_returned_custodian_deceives_no_caller(three, returned):
     fork, keys = returned
     change = withdrawal(three)
@@ -97,6 +99,7 @@ def test_a_returned_custodian_deceives_no_caller(three, returned):
     assert not (outcome(three, change, CORRUPT) is Outcome.DECIDED and serving(three, ["jp-1", "se-1"]))
 
 
+@pytest.mark.sampled(1)
 def test_all_serve_when_the_returned_custodian_cosigns(three, returned):
     vouch(three, keys=returned[1])
     enter_offers(three, DECEIVED)
@@ -120,6 +123,7 @@ def test_a_custodian_catches_up_without_those_that_have_decided_the_roster(five)
     assert DECEIVED in serving(five)
 
 
+@pytest.mark.sampled(1)
 def test_new_dates_wait_for_a_custodian_that_has_not_confirmed_a_stricter_rule(three, grown):
     """A limit of the design."""
     vouch(three, keys=grown[1])
@@ -130,6 +134,7 @@ def test_new_dates_wait_for_a_custodian_that_has_not_confirmed_a_stricter_rule(t
     assert not serving(three)
 
 
+@pytest.mark.sampled(1)
 def test_a_removed_custodian_serves_while_its_old_voters_vouch(three, grown):
     """A limit of the design."""
     next_roster(three, witnesses=three.roster.independent, remove=DECEIVED)

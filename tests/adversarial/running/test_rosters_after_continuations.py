@@ -60,6 +60,7 @@ def add(committee):
     next_roster(committee, add=("se-1", "SE"), witnesses=committee.roster.independent)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("step", [restore, rekey, replace, add])
 @pytest.mark.parametrize("state", ["undecided", "confirmed", "with a later witness"])
 @pytest.mark.parametrize("size", ["three", "five"])
@@ -77,6 +78,7 @@ def test_all_serve_after_a_continuation_and_a_further_roster(request, size, stat
     assert serving(committee) == set(committee.ids)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("step", [restore, rekey, replace])
 def test_new_dates_do_not_wait_for_a_custodian_that_has_confirmed_its_new_keys(five, step):
     continue_whole(five)
@@ -130,6 +132,7 @@ def added_twice(tmp_path, request):
     committee.close()
 
 
+@pytest.mark.sampled(1)
 def test_an_added_custodian_can_stay_with_a_lost_roster(added_twice):
     """A stated limit (docs/reference/limits.md)."""
     committee, old = added_twice
@@ -143,6 +146,7 @@ def test_an_added_custodian_can_stay_with_a_lost_roster(added_twice):
     assert DECEIVED in serving(committee)
 
 
+@pytest.mark.sampled(1)
 def test_an_added_custodian_with_a_lost_roster_deceives_no_caller(added_twice):
     committee, old = added_twice
     change = withdrawal(committee)

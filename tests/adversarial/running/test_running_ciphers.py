@@ -9,9 +9,9 @@ from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.jobs.ciphers import five, hidden_from_one
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import ABOUT, connect, fails, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, fails, scene, upgraded_cluster
 
-__all__ = ["five", "older", "scene"]
+__all__ = ["five", "scene", "upgraded_cluster"]
 
 
 async def test_no_encryption_under_an_epoch_that_the_client_has_rotated(five):

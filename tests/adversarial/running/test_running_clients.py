@@ -22,10 +22,10 @@ from keyquorum_protos.v1.changes_pb2 import StateResponse
 from tests.support.custodian import build_committee
 from tests.support.jobs.ciphers import CUT, FIVE, LIARS
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene, upgraded_cluster
 from tests.support.scenes.ceremony_scene import open_scene
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
 def rows(status):
@@ -117,6 +117,7 @@ async def test_an_invented_certificate_ends_with_its_roster(scene, monkeypatch):
     assert (kept.canary, kept.problem.reason) == (False, new.problem.reason)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("prepares", [False, True])
 async def test_a_cipher_forgets_a_false_registration_with_its_roster(scene, monkeypatch, prepares):
     """False statements under the first roster stand in for its stolen keys."""

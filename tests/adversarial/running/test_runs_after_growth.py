@@ -16,6 +16,7 @@ from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import continue_log, enter_offers, next_roster, vouch
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("honest_words", ["entered", "withheld"])
 def test_an_earlier_quorum_cannot_bring_back_spent_runs(tmp_path, honest_words):
     scene = Scene(tmp_path)
@@ -45,6 +46,7 @@ def test_an_earlier_quorum_cannot_bring_back_spent_runs(tmp_path, honest_words):
         assert run(scene, grant, rewrapped, [honest]) == {Reason.GRANT}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("late_word", ["entered", "lost"])
 def test_one_false_date_ends_no_later_grant_at_a_restored_custodian(tmp_path, late_word):
     scene = Scene(tmp_path)

@@ -13,11 +13,12 @@ from tests.support.custodian import PASSPHRASE
 from tests.support.jobs.ciphers import LIARS, five, hidden_from_one
 from tests.support.keys.earlier_quorums import on_wire, stub
 from tests.support.keys.held_requests import hold_answers
-from tests.support.keys.live_cluster import ABOUT, connect, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, scene, upgraded_cluster
 
-__all__ = ["five", "older", "scene"]
+__all__ = ["five", "scene", "upgraded_cluster"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["status", "hidden keys"])
 async def test_no_encryption_under_an_epoch_whose_successor_a_command_has_shown(five, monkeypatch, command):
     state = ledger_copies.state

@@ -18,6 +18,7 @@ from tests.support.scenes.transitions import approve, asked, continue_log, enter
 __all__ = ["scene"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("place", ["own.json", "../own.json", "trust/own.json"])
 def test_a_restored_custodian_keeps_its_own_policy_signers(scene, place):
     c, lawyer = scene.committee, Identity.generate()

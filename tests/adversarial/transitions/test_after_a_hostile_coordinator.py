@@ -17,12 +17,12 @@ from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tiles import MAX_ENTRY
 from tests.support.client_world import job_folder
 from tests.support.keys.erasures import settled
-from tests.support.keys.live_cluster import ABOUT, connect, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, scene, upgraded_cluster
 from tests.support.logs.continuations import GRANT, withdrawal
 from tests.support.logs.live_continuations import admins_approve_everything, go_on
 from tests.support.scenes.coordinator import Running
 
-__all__ = ["admins_approve_everything", "older", "scene"]
+__all__ = ["admins_approve_everything", "scene", "upgraded_cluster"]
 
 
 async def append_malformed(scene, leaf_type):
@@ -34,6 +34,7 @@ async def test_custodians_get_the_leaves_after_a_malformed_one(scene):
     assert await settled(scene, withdrawal(scene.committee, ends=(GRANT,)))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("leaf_type", "from_custodians"), [("change", False), ("job.submitted", True)])
 async def test_a_log_with_a_malformed_leaf_can_be_continued(scene, leaf_type, from_custodians):
     await append_malformed(scene, leaf_type)
@@ -65,6 +66,7 @@ async def test_a_log_with_two_submissions_of_one_job_can_be_continued(scene, tmp
     assert (await scene.running.server.sequencer.find(name))[1] == first
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("count", [MAX_TAIL, MAX_TAIL + 1], ids=["with a checkpoint", "in a segment"])
 async def test_custodians_get_leaves_that_fill_more_than_a_message(scene, count):
     config = scene.running.config

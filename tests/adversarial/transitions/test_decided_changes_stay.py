@@ -24,16 +24,17 @@ from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.custodian import build_committee
 from tests.support.keys.erasures import settled
-from tests.support.keys.live_cluster import next_roster, older, scene
+from tests.support.keys.live_cluster import next_roster, scene, upgraded_cluster
 from tests.support.logs.continuations import GRANT, committee, last, revoke, withdrawal
 from tests.support.logs.live_continuations import admins_approve_everything, continue_honestly, go_on
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
 from tests.support.scenes.transitions import DAY, FIVE, Clock, continue_log, knowing_decided, serving, vouch
 
-__all__ = ["admins_approve_everything", "committee", "older", "scene"]
+__all__ = ["admins_approve_everything", "committee", "scene", "upgraded_cluster"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["left out", "moved"])
 @pytest.mark.parametrize("undecided_log_between", [False, True])
 def test_no_approval_covers_a_decided_change(committee, lie, undecided_log_between):
@@ -86,6 +87,7 @@ def test_the_remaining_custodians_have_a_decision_that_only_a_lost_one_knew(comm
     assert knowing_decided(committee, change) == set(committee.ids)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("odd", ["twice", "malformed", "empty", "a bare payload", "from the future"])
 def test_a_new_log_repeats_whatever_a_hostile_coordinator_had_decided(committee, odd):
     log, change = committee.ledger, revoke(committee)
@@ -98,6 +100,7 @@ def test_a_new_log_repeats_whatever_a_hostile_coordinator_had_decided(committee,
     continue_honestly(committee)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("far", [False, True], ids=["tomorrow", "the highest time"])
 def test_corrupt_custodians_cannot_deny_a_decided_change_with_a_future_date(tmp_path, monkeypatch, far):
     committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
@@ -131,6 +134,7 @@ def test_an_undecided_change_at_one_custodian_does_not_set_the_time_of_a_new_log
     assert committee.nodes["ch-1"].changes.has(ended(committee.owner.identity.public, GRANT))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("reports", "expected"),
     [
@@ -198,6 +202,7 @@ def test_a_custodian_cannot_stop_a_new_log_with_a_content_that_is_too_large(comm
     assert len(content) not in map(len, committee.ledger.contents.values())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("blank", ["new", "restored"])
 def test_a_custodian_without_a_memory_neither_serves_a_refused_log_nor_prevents_the_next(committee, blank):
     before, change, rosters = list(committee.ledger.contents), revoke(committee), []
@@ -232,6 +237,7 @@ async def test_a_coordinator_whose_log_is_refused_continues_from_the_custodians(
     assert await settled(scene, change)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["another topic", "before its predecessor"])
 async def test_a_custodian_cannot_make_a_roster_void_for_good(scene, monkeypatch, lie):
     committee, honest = scene.committee, LedgerCopiesService.Read

@@ -61,6 +61,7 @@ def listing(cluster, name, *owners, **members):
     return cluster.change(f"{name}-list", {"entries": entries}, **members)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", ["sanctions", "export"])
 @pytest.mark.parametrize("undecided", ["policy", "list"])
 def test_an_undecided_change_ends_no_restriction_of_a_decided_policy_and_list(cluster, name, undecided):
@@ -100,6 +101,7 @@ def test_a_first_list_and_its_policy_stop_no_one_else_while_both_are_undecided(c
     assert cluster.ask() is None
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["inventory", "sanctions-list"])
 def test_a_late_review_does_not_outlast_the_end_of_the_decided_document(cluster, kind):
     body = inventory_json() if kind == "inventory" else {"entries": []}
@@ -185,6 +187,7 @@ def test_a_policy_that_waits_stops_the_next_step_of_a_ceremony(cluster):
 both_admins = pytest.mark.parametrize("accept", ["automatic", "review"])
 
 
+@pytest.mark.sampled(1)
 @both_admins
 def test_a_first_inspection_is_not_hidden_from_the_policy(cluster, accept):
     text = '@id("no") forbid (principal is Worker, action, resource) when { principal.inspected_by == "the host" };'
@@ -199,6 +202,7 @@ def test_a_first_inspection_is_not_hidden_from_the_policy(cluster, accept):
     assert bool(Workers(cluster.node)._machines) == (accept == "automatic")
 
 
+@pytest.mark.sampled(1)
 @both_admins
 @pytest.mark.parametrize("successor", ["unreadable", "begins later"])
 def test_a_change_that_no_one_can_accept_does_not_end_the_one_before(cluster, accept, successor):
@@ -219,6 +223,7 @@ def test_a_change_that_no_one_can_accept_does_not_end_the_one_before(cluster, ac
     assert cluster.ask() is None
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("custodian", ["prompt", "late", "gets all at once"])
 @pytest.mark.parametrize("versions", [[9], [5, 6]])
 def test_a_version_that_does_not_rise_does_not_end_the_one_before(cluster, custodian, versions):
@@ -234,6 +239,7 @@ def test_a_version_that_does_not_rise_does_not_end_the_one_before(cluster, custo
     assert cluster.ask() is None
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("earlier", ["unreadable", "for others"])
 def test_a_version_need_not_rise_above_one_that_this_custodian_cannot_use(cluster, earlier):
     if earlier == "unreadable":
@@ -244,6 +250,7 @@ def test_a_version_need_not_rise_above_one_that_this_custodian_cannot_use(cluste
     assert (cluster.ask(), cluster.held_back()) == (None, set())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("reason", [Reason.EXPIRED, Reason.REVOKED])
 def test_an_earlier_roster_does_not_outlast_the_decided_one(cluster, reason):
     signers, end = [cluster.committee.operator.identity], int(cluster.clock()) + DAY
@@ -265,6 +272,7 @@ def test_an_earlier_roster_does_not_outlast_the_decided_one(cluster, reason):
     assert cluster.ask() is None
 
 
+@pytest.mark.sampled(1)
 @both_admins
 def test_the_status_has_the_end_of_the_decided_document(cluster, accept):
     cluster.review.choose(accept)
@@ -275,6 +283,7 @@ def test_the_status_has_the_end_of_the_decided_document(cluster, accept):
     assert Judge(cluster.node)._end[0] == end
 
 
+@pytest.mark.sampled(1)
 @both_admins
 def test_the_status_says_that_the_decided_policy_lacks_its_list(cluster, accept):
     cluster.review.choose(accept)
@@ -335,6 +344,7 @@ def with_other_values(target):
     return "reference-values", body, image["name"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("target", ["hardware", "measurement"])
 def test_a_revocation_by_name_covers_what_the_name_means_in_the_ledger(cluster, revoke, target):
     """The admins of two custodians are slow, and the coordinator passes on only their answers."""
@@ -366,6 +376,7 @@ def test_a_listed_id_does_not_hide_the_machine_with_that_name(cluster, revoke):
     assert cluster.ask(worker=True) is Reason.REVOKED
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("option", ["offline", "unknown"])
 def test_nor_if_no_custodian_is_asked(revoke, option):
     name = inventory_json()["machines"][0]["name"]
@@ -388,6 +399,7 @@ def test_a_listed_owner_does_not_hide_one_that_begins_alike_if_the_coordinator_d
     refused(Reason.NOT_FOUND, lambda: revoke("owner", short, asked=["ch-1"], listed=[f"{short:0<64}"]))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("target", ["hardware", "measurement"])
 @pytest.mark.parametrize("asked", [["is-1", "no-1"], ["ch-1", "is-1"]], ids=["both late", "one late"])
 @pytest.mark.parametrize("lift", [False, True])
@@ -472,6 +484,7 @@ def test_a_withheld_request_takes_no_chip_out_of_the_inventory(scene):
     refused(Reason.NOT_FOUND, lambda: plan_of(scene, regions=["eu"], workers={"gpu-1": gpu}))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("role", "name"), [("custodian", "ch-1"), ("operator", "quinn")])
 def test_a_list_of_members_exchanges_no_keys_in_the_roster(scene, role, name):
     """per lists a request of his own under another's name. The inbox asks olga for no words, and her file has none."""
@@ -497,6 +510,7 @@ def test_nor_does_it_bring_a_removed_custodian_back(scene):
     assert "words" in refused(Reason.NOT_FOUND, lambda: plan_of(scene, custodians=named)).message
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("cluster_id", ["", "f" * 64], ids=["release 0.2", "another id"])
 @pytest.mark.parametrize("how", ["renew", "revoke"])
 def test_a_pilots_file_does_not_get_the_clusters_id_unnoticed(scene, how, cluster_id):
@@ -532,6 +546,7 @@ def successor_of(roster):
     return replace(roster, version=roster.version + 1, previous=roster.digest, first_roster=roster.cluster_id)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("first_roster", ["pinned", "stored", "unknown"])
 def test_the_first_revocation_of_a_new_cluster_takes_no_entry_from_a_pilot(scene, monkeypatch, first_roster):
     first, now = scene.board.register.roster, int(time.time())
@@ -547,6 +562,7 @@ def test_the_first_revocation_of_a_new_cluster_takes_no_entry_from_a_pilot(scene
         assert set(node.withdrawn.current().revoked) == {entry.name}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("first_roster", ["pinned", "stored", "unknown"])
 def test_the_first_revocation_of_an_upgraded_cluster_builds_on_its_older_list(cluster, monkeypatch, first_roster):
     first, old = cluster.roster, cluster.change("revocations", cluster.old_revocations, cluster_id="")

@@ -24,6 +24,7 @@ __all__ = ["coordinator", "five"]
 NOT_KNOWN = "is not known to be in the ledger"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["a liar denies it", "an honest custodian is behind"])
 def test_a_decided_rotation(five, monkeypatch, lie):
     topic, (behind, *others) = key_topic("key-1"), five.ids
@@ -44,6 +45,7 @@ def test_a_decided_rotation(five, monkeypatch, lie):
         asyncio.run(Ceremonies(Mock(), Mock(roster=five.roster), ())._require_decided(made))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("entered", [True, False])
 def test_a_push_whose_last_attempt_comes_too_late(coordinator, entered):
     """The coordinator can enter the first attempt, and hide the statements about it. The client then signs again."""

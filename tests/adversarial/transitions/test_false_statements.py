@@ -12,11 +12,11 @@ from keyquorum.cluster.report import Needs, Report
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
-from tests.support.keys.live_cluster import ABOUT, connect, older, printed, scene
+from tests.support.keys.live_cluster import ABOUT, connect, printed, scene, upgraded_cluster
 from tests.support.logs.lying_answers import stated
 from tests.support.logs.revocations import coordinator, revoke_and_lift
 
-__all__ = ["coordinator", "older", "scene"]
+__all__ = ["coordinator", "scene", "upgraded_cluster"]
 
 POLICY, SECOND = "1" * 64, "2" * 64
 """The digests of a document, and of the next roster."""
@@ -52,6 +52,7 @@ def test_a_client_follows_only_rosters_whatever_else_waits(coordinator):
     assert followed(lies, uses, uses) == SECOND
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", [{"time": 0}, {"max_decision_age": 2**40}])
 def test_a_liar_cannot_remove_the_warning_of_a_later_change(coordinator, caplog, lie):
     digest, topic = name_of(revoke_and_lift(coordinator)).digest, Topic("revocations")

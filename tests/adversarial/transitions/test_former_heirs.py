@@ -97,6 +97,7 @@ async def oldest_epoch(session, keys):
     return max(await epochs._oldest(await epochs._holders()))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["nothing", "a new custodian", "a continuation"])
 @pytest.mark.parametrize("has_lost", [False, True])
 def test_an_heir_counts_only_if_it_had_the_name_when_it_retired(scene, has_lost, then):
@@ -127,6 +128,7 @@ def test_an_heir_counts_only_if_it_had_the_name_when_it_retired(scene, has_lost,
         assert node.control.has_held("hospital", bob.public) is not has_lost
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("left_out", ["the recovery", "his retirement"])
 def test_a_kept_mark_gives_a_former_heir_no_say(scene, left_out):
     """Kept marks have no place in the new log's order."""
@@ -146,6 +148,7 @@ def test_a_kept_mark_gives_a_former_heir_no_say(scene, left_out):
     assert (scene.hospital.identity.public in control.earlier("hospital")) is (left_out == "the recovery")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["nothing", "a new custodian", "a continuation"])
 @pytest.mark.parametrize("bob", ["has lost the name", "is robbed"])
 def test_an_heir_lists_nothing_that_a_retired_key_has_signed(scene, bob, then):
@@ -193,6 +196,7 @@ def test_a_thief_of_the_heirs_key_brings_back_no_withdrawn_service(scene):
     assert runs() is Reason.REVOKED
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["push", "remove"])
 def test_no_grant_hides_from_the_heir_in_a_list_of_another_name(scene, command):
     """The heir leaves such a list alone, because one identity can have several names."""
@@ -247,6 +251,7 @@ def test_operators_are_warned_before_they_take_a_name_from_its_heir(scene, caplo
     assert (warns(carol), warns(scene.bob)) == (True, False)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("hidden", [{"owner": "other"}, {"digest": ""}], ids=["name", "digest"])
 def test_a_thief_of_the_heirs_key_brings_back_no_grant_that_it_hid_from_a_removal(scene, hidden):
     carol, header = scene.admit("carol"), scene.recoverable
@@ -274,6 +279,7 @@ def test_an_heir_moves_no_service_from_a_list_of_another_name(scene):
     assert runs() is Reason.GRANT
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("repeated", [False, True])
 def test_a_continuation_that_loses_an_heirs_list_does_not_make_its_grant_inherited(scene, repeated):
     inherited = adds_grant(scene, scene.hospital, scene.hospital)
@@ -315,6 +321,7 @@ def test_an_heirs_approval_names_the_grant_that_it_has_listed(scene, monkeypatch
     assert [each.id for each in listed] == [approved.answer]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("false", [{}, {"to": "nobody"}, {"regions": ("jp",)}], ids=["true", "grantee", "region"])
 def test_a_false_entry_hides_no_grant_from_the_heirs_narrower_one(scene, false):
     header, giver, to = scene.header, scene.hospital.identity, scene.committee.owner.identity.public.fingerprint
@@ -328,6 +335,7 @@ def test_a_false_entry_hides_no_grant_from_the_heirs_narrower_one(scene, false):
     assert scene.uses(wide.sign(giver)) is (Reason.GRANT if false else Reason.REVOKED)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("date", [0, 2**53 - 1])
 def test_no_date_keeps_a_service_from_a_revocation_by_name(scene, date):
     """The coordinator hides the service's id."""
@@ -371,6 +379,7 @@ def test_a_recovery_brings_back_no_grant_that_the_new_identity_has_revoked(scene
     assert [scene.uses(each, scene.recoverable) for each in (revoked, kept)] == [Reason.REVOKED, "ok"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("heir", "ends", "outcome"),
     [

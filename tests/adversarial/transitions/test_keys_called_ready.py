@@ -10,9 +10,9 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import description
-from tests.support.keys.live_cluster import ABOUT, awaited_keys, connect, next_roster, older, scene
+from tests.support.keys.live_cluster import ABOUT, awaited_keys, connect, next_roster, older, scene, upgraded_cluster
 
-__all__ = ["older", "scene"]
+__all__ = ["older", "scene", "upgraded_cluster"]
 
 
 async def awaited(scene):
@@ -26,6 +26,7 @@ async def takes_no_work(scene):
             await client.data_key("key-1", **ABOUT)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["hidden", "retired"])
 async def test_a_key_that_only_a_liar_still_holds(scene, monkeypatch, lie):
     """The two honest custodians list what new ones do: the ledger has the epoch, and they lack it."""

@@ -16,6 +16,7 @@ from tests.support.scenes.transitions import approve, continue_log, vouch, withh
 __all__ = ["five"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("reads_it", [False, True])
 def test_a_custodian_that_was_cut_off_serves_only_the_jobs_from_before_the_rotation(five, reads_it):
     others, began, honest = five.ids[1:], int(five.clock()), Job(five)
@@ -52,6 +53,7 @@ def test_a_rotation_that_was_held_back_keeps_the_jobs_from_before_it(five):
     assert served(five, Job(five).request()) == set()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("trick", ["none", "cosignatures before leaves", "early roster"])
 def test_a_continuation_does_not_open_a_retired_epoch(five, trick):
     """The coordinator passes on no cosignatures after the rotation. A new job is the first thing in the next log."""
@@ -73,6 +75,7 @@ def test_a_continuation_does_not_open_a_retired_epoch(five, trick):
     assert served(five, Job(five, epoch=2).request()) == set(five.ids)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("repeated", [False, True])
 def test_a_continuation_that_loses_the_certificate_does_not_open_the_epoch(five, repeated):
     began, old, before = int(five.clock()), five.ledger, list(five.ledger.contents)

@@ -55,6 +55,7 @@ def unpack(site, tmp_path, monkeypatch, capsys):
     return both
 
 
+@pytest.mark.sampled(1)
 def test_the_receipts_of_the_epochs_custodians_count(site, unpack, tmp_path):
     said, warnings = unpack()
     assert (said["custodians"], said["ledger_decided"]) == (list(site.committee.ids), True)
@@ -62,27 +63,32 @@ def test_the_receipts_of_the_epochs_custodians_count(site, unpack, tmp_path):
     assert "second history" not in warnings
 
 
+@pytest.mark.sampled(1)
 def test_an_undecided_release_has_a_warning(unpack):
     said, warnings = unpack(cosigners=["ch-1", "is-1"])
     assert said["ledger_decided"] is False
     assert "second history" in warnings
 
 
+@pytest.mark.sampled(1)
 def test_the_present_custodians_must_have_cosigned(unpack):
     assert "not cosigned" in unpack(cosigners=["ch-1"])[0]["error"]["message"]
 
 
+@pytest.mark.sampled(1)
 def test_keys_that_only_a_roster_in_between_has_do_not_count(site, unpack):
     said, _ = unpack([site.receipts[1][name] for name in ("ch-1", "is-1")])
     assert said["error"]["actual"] == "valid receipts of ch-1"
 
 
+@pytest.mark.sampled(1)
 def test_without_statements_only_present_keys_count(site, unpack, caplog):
     assert "`job fetch`" in unpack(answering=["ch-1"])[0]["error"]["next_step"]
     assert "fetch it again" in caplog.text
     assert unpack(site.receipts[2].values(), answering=[])[0]["custodians"] == ["ch-1", "no-1"]
 
 
+@pytest.mark.sampled(1)
 def test_an_earlier_quorum_cannot_invent_the_certificate(site, unpack):
     proof, question = site.proof(), _question(site.job, peek_certificate(site.invented).digest)
     proof.certificate = site.invented
@@ -92,6 +98,7 @@ def test_an_earlier_quorum_cannot_invent_the_certificate(site, unpack):
     assert "no quorum of custodians confirms epoch 2" in error["next_step"]
 
 
+@pytest.mark.sampled(1)
 def test_the_proof_is_for_one_epoch_and_job(site):
     proof, present = site.proof(), site.committee.roster
     assert open_committee(proof, site.job, present).roster == site.then
@@ -101,12 +108,14 @@ def test_the_proof_is_for_one_epoch_and_job(site):
         open_committee(proof, replace(site.job, subject=bytes(32)), present)
 
 
+@pytest.mark.sampled(1)
 def test_the_present_roster_must_lead_back_to_the_epochs(site):
     proof, present = site.proof(), site.committee.roster
     proof.rosters.remove(site.earlier[present.previous].payload())
     refused(Reason.ROSTER, open_committee, proof, site.job, present)
 
 
+@pytest.mark.sampled(1)
 def test_statements_of_replaced_keys_prove_nothing(site):
     proof, old = site.proof(), site.committee.roster
     others = tuple(replace(each, identity=Identity.generate().public) for each in old.custodians)

@@ -44,6 +44,7 @@ def hide_next_attempt(coordinator, meanwhile=None):
     coordinator.enter = hiding
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("overtaken", [True, False], ids=["the second ends first", "the first ends first"])
 def test_two_updates_do_not_end_each_other(coordinator, overtaken):
     manifest, one, other = Mock(issued_at=START, not_after=START + 3600), coordinator.listing(), coordinator.listing()
@@ -73,6 +74,7 @@ def test_a_grant_names_what_its_hidden_attempt_has_replaced(coordinator):
     assert asyncio.run(coordinator.listing().grant(header, new)) == (True, (old.id,))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("meanwhile", ["nothing", "team remove", "team add"])
 def test_a_delegation_that_has_ended_is_not_listed_again(coordinator, meanwhile):
     first, other = test_nothing_to_change.BOB, coordinator.listing()
@@ -133,6 +135,7 @@ def test_the_list_of_revocations_says_that_a_stale_quorum_can_hide_a_lift(coordi
     assert 0 < facts["as_of"] <= coordinator.committee.clock()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("outcome", ["decided", "not known yet"])
 def test_a_stale_quorum_cannot_confirm_that_nothing_is_revoked(coordinator, revoke_list, outcome):
     committee, (ahead, *stale) = coordinator.committee, coordinator.names

@@ -19,12 +19,13 @@ from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.explore.owners import cluster as model
 from tests.support.keys.held_requests import delay
-from tests.support.keys.live_cluster import ABOUT, connect, older, scene
+from tests.support.keys.live_cluster import ABOUT, connect, scene, upgraded_cluster
 from tests.support.vendors.vendor_services import appoint
 
-__all__ = ["older", "scene"]
+__all__ = ["scene", "upgraded_cluster"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("delayed", ["secret oldest", "secret oldest, over a rotation", "secret release"])
 async def test_no_release_ends_an_epoch_that_may_decrypt(scene, monkeypatch, delayed):
     entered, honest = [], Changes.enter

@@ -55,6 +55,7 @@ def test_a_padded_change_can_be_reviewed(cluster):
     assert not cluster.held_back()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("source", [Source.LEDGER, Source.TESTIMONY])
 def test_the_successor_of_a_padded_change_can_be_reviewed(cluster, source):
     first = cluster.policy("medical")
@@ -104,6 +105,7 @@ async def test_a_liar_gives_a_new_coordinator_no_padded_certificate(five):
     assert len(await fetch_certificate({"ch-1": liar}, [five.first], "key-1", 1)) == len(certificate)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("filler", [b" ", b"\t", b"\r", b"\n", b""])
 def test_all_kinds_of_padding_are_removed(filler):
     text = b"a" if filler else b"\\u0061"
@@ -111,6 +113,7 @@ def test_all_kinds_of_padding_are_removed(filler):
     assert compact(data, len(data)) == json.dumps({"payload": "a" * 100_000}, separators=(",", ":")).encode()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("data", "limit"), [(b'{"a":1,"a":2}', MAX_CONTENT), (b"{}", MAX_DOCUMENT)])
 def test_what_a_reader_would_refuse_stays_as_it_is(data, limit):
     assert len(compact(padded(data), limit)) == MAX_DOCUMENT + 1

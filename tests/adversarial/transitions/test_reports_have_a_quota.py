@@ -18,12 +18,14 @@ REPEATED = [b"?"] * 40
 each_flood = pytest.mark.parametrize("flood", [LARGE, TINY, REPEATED], ids=["large", "tiny", "repeated"])
 
 
+@pytest.mark.sampled(1)
 @each_flood
 async def test_what_a_quorum_reports_has_no_quota(scene, flood):
     await enter(scene, flood, [], flood)
     assert scene.leaves == leaves_of(flood)
 
 
+@pytest.mark.sampled(1)
 @each_flood
 async def test_one_custodians_report_waits_for_its_quota_and_loses_nothing(scene, flood):
     scene.contents = Contents(scene.database, scene.fanout, clock := Clock())

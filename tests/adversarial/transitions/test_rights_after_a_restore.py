@@ -36,6 +36,7 @@ def saved(request, tmp_path):
     return backed_up if request.param == "backup" else copied
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("by_operators", [False, True])
 def test_a_transfer_stays_in_force(scene, saved, by_operators):
     grant, go_back = scene.listed(), saved(scene)
@@ -48,6 +49,7 @@ def test_a_transfer_stays_in_force(scene, saved, by_operators):
     assert (scene.asks(scene.heir, scene.header), scene.uses(grant)) == expected
 
 
+@pytest.mark.sampled(1)
 def test_a_cancelled_transfer_does_not_come_back(scene, saved):
     scene.announce()
     go_back = saved(scene)
@@ -72,6 +74,7 @@ def test_a_restored_custodian_counts_a_period_again_and_its_earlier_word_does_no
     assert scene.asks(scene.heir) == "ok"
 
 
+@pytest.mark.sampled(1)
 def test_a_grant_gets_no_used_run_back(scene, saved):
     grant, go_back = scene.listed(runs=2), saved(scene)
 
@@ -84,6 +87,7 @@ def test_a_grant_gets_no_used_run_back(scene, saved):
     assert [run(), run()] == ["ok", Reason.GRANT]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["removal", "withdrawal"])
 def test_a_former_member_of_a_team_does_not_come_back(team, saved, how):
     member = team.person()

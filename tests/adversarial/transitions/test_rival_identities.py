@@ -21,6 +21,7 @@ from tests.support.scenes.changes import enter, owners_change
 __all__ = ["scene", "template"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("to_bob", [False, True])
 @pytest.mark.parametrize("command", ["push", "remove by digest", "push another name"])
 def test_a_recovery_brings_back_no_grant_of_a_removed_or_replaced_data_set(scene, monkeypatch, command, to_bob):
@@ -77,6 +78,7 @@ def test_a_push_that_a_continuation_loses_still_ends_the_grant(scene):
     assert scene.uses(grant, scene.recoverable) is Reason.REVOKED
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", ["bob", "hospital"])
 def test_grants_go_on_beside_the_heirs_own_data_and_after_a_push_of_the_same_data(scene, name):
     grant, heir = adds_grant(scene, scene.hospital, scene.hospital), scene.admit(name)
@@ -87,6 +89,7 @@ def test_grants_go_on_beside_the_heirs_own_data_and_after_a_push_of_the_same_dat
     assert scene.uses(grant, scene.recoverable) == "ok"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("to_bob", [False, True])
 @pytest.mark.parametrize("command", ["push", "remove by name", "remove by digest"])
 def test_a_recovery_gives_no_name_back_to_a_removed_or_replaced_data_set(scene, command, to_bob):
@@ -126,6 +129,7 @@ def test_a_removal_holds_after_the_heir_has_used_the_name_for_its_own_data(scene
     assert by_name(scene, scene.heir, scene.recoverable) == "ok"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["push", "remove by digest"])
 def test_a_change_that_a_continuation_loses_still_disputes_the_name(scene, command):
     adds_grant(scene, scene.hospital, scene.hospital)
@@ -181,6 +185,7 @@ def test_an_inherited_name_holds_beside_the_heirs_own_data(scene):
     assert by_name(scene, scene.heir, scene.recoverable) == "ok"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", ["scans", "notes"])
 def test_a_push_holds_for_the_heir_of_one_who_has_lost_the_name(scene, name):
     """Bob inherits the name, pushes and leaves. Carol gets the name by another identity, and then inherits from him."""
@@ -201,6 +206,7 @@ def test_a_push_holds_for_the_heir_of_one_who_has_lost_the_name(scene, name):
     assert by_name(scene, replace(carol, name="hospital"), scene.recoverable) == "ok"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["a new custodian", "a restore"])
 @pytest.mark.parametrize("name", ["scans", "notes"])
 def test_a_later_custodian_finds_the_same_rivals(scene, name, then):
@@ -216,6 +222,7 @@ def test_a_later_custodian_finds_the_same_rivals(scene, name, then):
     assert scene.uses(grant, scene.recoverable) == (Reason.REVOKED if name == "scans" else "ok")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", ["eve", "hospital"])
 def test_a_giver_that_never_had_the_name_is_no_rival(scene, name):
     grant, eve = adds_grant(scene, scene.hospital, scene.hospital), scene.admit("eve")

@@ -19,6 +19,7 @@ from tests.support.scenes.changes import enter, owners_change
 __all__ = ["scene", "template"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["revoke", "update"])
 @pytest.mark.parametrize("ends", ["alice/model", "alice/another", "hospital/model"])
 def test_a_second_inheritance_brings_back_no_service_that_the_heir_has_ended(scene, command, ends):
@@ -42,6 +43,7 @@ def test_a_second_inheritance_brings_back_no_service_that_the_heir_has_ended(sce
     assert runs() == (Reason.REVOKED if ends == "alice/model" else "ok")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("backup", ["before", "after"])
 def test_a_service_on_a_retired_epoch_outlasts_a_restore_and_a_continuation(scene, backup):
     committee, (value, runs) = scene.committee, alices_service(scene)
@@ -54,6 +56,7 @@ def test_a_service_on_a_retired_epoch_outlasts_a_restore_and_a_continuation(scen
         assert runs() == "ok"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_continuation_moves_no_late_service_before_the_certificate(scene, is_late):
     """The coordinator holds the ledger's time still."""

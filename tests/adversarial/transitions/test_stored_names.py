@@ -18,12 +18,12 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_runtime.rpc.claimed import to_verify
 from tests.support.keys.held_requests import delay
-from tests.support.keys.live_cluster import connect, fails, older
+from tests.support.keys.live_cluster import connect, fails, upgraded_cluster
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import sealed
 from tests.support.scenes.changes import owners_change
 
-__all__ = ["older", "owners"]
+__all__ = ["owners", "upgraded_cluster"]
 
 
 @pytest.fixture(autouse=True)
@@ -36,6 +36,7 @@ async def kept_epochs(owners):
     return [[each.epoch for each in dependents(node.keystore, "key-1")] for node in owners.committee.nodes.values()]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("delayed", ["data remove", "data push"])
 async def test_a_data_set_that_has_its_name_keeps_its_epoch(owners, monkeypatch, delayed):
     async with connect(owners.scene) as client:
@@ -89,6 +90,7 @@ def ends_push_with(monkeypatch, header):
     delay(monkeypatch, store.Store, "complete", lie)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("meanwhile", ["nothing", "data remove"])
 async def test_a_push_that_ends_with_a_newer_header_keeps_both_epochs(owners, monkeypatch, caplog, meanwhile):
     async with connect(owners.scene) as client:
@@ -128,6 +130,7 @@ async def test_a_delayed_rewrap_does_not_release_the_epoch_of_a_later_push(owner
     assert await kept_epochs(owners) == [[1]] * 3
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["data push", "data push, data remove"])
 async def test_a_withheld_push_of_inherited_data_is_void_after_the_next_push(owners, monkeypatch, then):
     def header(keys, digest):
@@ -155,6 +158,7 @@ async def names(owners, keys, owner, digest):
     return value
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("used_by", ["the heir", "an earlier heir"])
 async def test_an_heir_removes_a_name_that_is_also_used_for_another_owner(owners, monkeypatch, used_by):
     dora, bob = owners.new("dora"), owners.new("bob")

@@ -17,13 +17,13 @@ from keyquorum_core.ledger.proofs import consistency_proof, tree_root
 from keyquorum_core.ledger.tiles import MAX_ENTRY, TILE_WIDTH, EntryBundle
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from tests.support.keys.erasures import settled
-from tests.support.keys.live_cluster import older, scene
+from tests.support.keys.live_cluster import scene, upgraded_cluster
 from tests.support.logs.continuations import GRANT, committee, withdrawal
 from tests.support.logs.live_continuations import admins_approve_everything, continue_honestly, go_on
 from tests.support.scenes.restoring import back_up
 from tests.support.scenes.transitions import knowing_decided, serving, vouch
 
-__all__ = ["admins_approve_everything", "committee", "older", "scene"]
+__all__ = ["admins_approve_everything", "committee", "scene", "upgraded_cluster"]
 
 
 def test_no_leaf_is_decided_that_auditors_cannot_get(committee):
@@ -38,6 +38,7 @@ def test_no_leaf_is_decided_that_auditors_cannot_get(committee):
     continue_honestly(committee)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("fault", ["an oversized leaf", "a missing bundle", "a malformed bundle"])
 async def test_a_log_with_an_unreadable_bundle_can_be_continued(scene, fault):
     config, change = scene.running.config, withdrawal(scene.committee, ends=(GRANT,))
@@ -101,6 +102,7 @@ def inflated(log, size):
     return CheckpointUpdate(log.size, consistency_proof(log.size, size, subtree), signed.encode())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("size", [MAX_INTEGER, MAX_INTEGER + 1, MAX_SIZE])
 def test_a_huge_checkpoint_prevents_no_later_backup(committee, size):
     """Each backup has the last checkpoints of all earlier logs."""

@@ -18,11 +18,11 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.keys.erasures import settled
-from tests.support.keys.live_cluster import connect, older, scene
+from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.logs.lying_offers import scene as lying
 from tests.support.scenes.changes import owners_change
 
-__all__ = ["lying", "older", "scene"]
+__all__ = ["lying", "scene", "upgraded_cluster"]
 
 
 def document(roster, kind, body, *signers):
@@ -67,6 +67,7 @@ async def test_offered_requests_for_approvals_do_not_hide_a_true_one(lying, monk
     assert true in (await lying.database.read(partial(requests.approval_requests, "alice", "", 1, known={}))).values()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("recovered", [False, True])
 @pytest.mark.parametrize("size", [0, 20_000])
 async def test_a_copy_without_signatures_does_not_hide_a_request_for_approvals(lying, size, recovered):

@@ -95,6 +95,7 @@ def decide(committee, roster):
     enter(committee)
 
 
+@pytest.mark.sampled(1)
 @lost_power
 @pytest.mark.parametrize("approved", ["before", "after"])
 def test_an_operator_who_has_lost_the_power_gets_no_consent_to_an_erasure(committee, how, approved):
@@ -107,6 +108,7 @@ def test_an_operator_who_has_lost_the_power_gets_no_consent_to_an_erasure(commit
     assert not committee.nodes["ch-1"].ceremonies.approvals.pending()
 
 
+@pytest.mark.sampled(1)
 @lost_power
 @pytest.mark.parametrize("last", ["before the roster", "when cut off for days"])
 def test_consents_under_an_earlier_roster_erase_nothing(five, how, last):
@@ -131,6 +133,7 @@ def test_a_roster_in_the_ledger_stops_running_ceremonies(committee):
     make.cancel()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["replaced", "too few", "enough"])
 @pytest.mark.parametrize("admin", ["prompt", "late"])
 def test_documents_need_the_operators_of_the_decided_roster(cluster, how, admin):
@@ -148,6 +151,7 @@ def test_documents_need_the_operators_of_the_decided_roster(cluster, how, admin)
     assert cluster.ask() in ((None,) if how == "enough" else (Reason.SIGNATURE, Reason.SIGNATURE_MISSING))
 
 
+@pytest.mark.sampled(1)
 @lost_power
 @pytest.mark.parametrize("during_the_call", [False, True])
 def test_an_operator_who_has_lost_the_power_appoints_no_collateral_signer(committee, how, during_the_call):
@@ -231,6 +235,7 @@ ADDING = {
 }
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("what", WITHDRAWING)
 def test_a_roster_that_withdraws_something_stops_a_late_custodian_after_a_day(five, what):
     vouch(five)
@@ -259,6 +264,7 @@ def test_a_roster_that_withdraws_something_stops_a_late_custodian_after_a_day(fi
     assert serving(five) == {"ch-1"}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("what", ADDING)
 def test_a_roster_that_only_adds_stops_no_late_custodian(five, what):
     decide(five, ADDING[what](five))
@@ -290,6 +296,7 @@ def test_the_calendar_has_the_earlier_end_of_a_waiting_roster(five):
 # -- two rosters of one version ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("in_ledger", "installed"), [(1, 1), (1, 3), (2, 1)])
 @pytest.mark.parametrize("read", ["before", "after"])
 def test_no_custodian_serves_beside_a_rival_of_its_roster(five, in_ledger, installed, read):
@@ -321,6 +328,7 @@ def test_a_void_rival_stops_no_custodian(committee):
     assert serving(committee) == set(committee.ids)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("log", ["the same", "another"])
 def test_a_rival_of_a_decided_roster_is_refused_and_the_decided_one_still_works(committee, log):
     decide(committee, decided := successor(committee, expires_at=committee.roster.expires_at + DAY))
@@ -336,6 +344,7 @@ def test_a_rival_of_a_decided_roster_is_refused_and_the_decided_one_still_works(
     assert serving(committee) == set(committee.ids)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("read", ["before", "after"])
 def test_a_continuation_leaves_out_a_rival_that_was_undecided_at_the_installation(committee, read):
     rival, changes = with_other_operators(committee, "enough"), sorted(committee.ledger.contents)

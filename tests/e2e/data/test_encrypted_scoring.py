@@ -11,7 +11,7 @@ from zipfile import ZipFile
 import pytest
 
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="downloads TenSEAL: make soak"),
+    pytest.mark.soak,
     pytest.mark.timeout(900),
 ]
 EXAMPLE = Path(__file__).parents[3] / "examples" / "encrypted_scoring"

@@ -22,7 +22,7 @@ from tests.support.software import digest, image_config, shell_layer, write
 
 SIZE = int(os.environ.get("KEYQUORUM_IMAGE_GIB", "64")) << 30
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="make soak runs it"),
+    pytest.mark.soak,
     pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces"),
     pytest.mark.timeout(7200),
 ]

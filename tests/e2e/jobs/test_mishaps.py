@@ -24,7 +24,7 @@ from tests.support.outside.softhsm import a_token, needs_softhsm
 from tests.support.processes.aging import KEY, THREE, Aging, MovedClock, aging, configure
 
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes: make soak"),
+    pytest.mark.soak,
     pytest.mark.timeout(600),
 ]
 

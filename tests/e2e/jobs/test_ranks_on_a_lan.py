@@ -1,7 +1,6 @@
 """Whole jobs whose workers are in two network namespaces. The examples need a package index and several minutes."""
 
 import json
-import os
 import secrets
 import shutil
 from contextlib import closing
@@ -17,7 +16,7 @@ from tests.support.machines import lan as machines
 from tests.support.machines.cluster_on_lan import KEY, cluster_on
 
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="run by `make soak`"),
+    pytest.mark.soak,
     pytest.mark.timeout(1800),
 ]
 EXAMPLES = Path(__file__).parents[3] / "examples"

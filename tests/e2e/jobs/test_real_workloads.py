@@ -1,14 +1,12 @@
 """Real frameworks in the jail, each with its own requirements.txt. They need a package index and several minutes."""
 
-import os
-
 import pytest
 
 from keyquorum.jobs.outcomes.results import JobFailedError
 from tests.support.software import write
 
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="run by `make soak`"),
+    pytest.mark.soak,
     pytest.mark.timeout(1800),
 ]
 

@@ -4,7 +4,6 @@ ones.
 
 from __future__ import annotations
 
-import os
 import shutil
 import signal
 import urllib.request
@@ -16,7 +15,6 @@ from tests.support.cluster import eventually
 from tests.support.processes.aging import aging
 
 pytestmark = pytest.mark.timeout(900)
-slow = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes: make soak")
 
 
 @pytest.fixture
@@ -53,7 +51,7 @@ def test_certificates_renew_and_ends_are_announced_without_a_restart(site):
     assert site.client("job", "list", status=1)["error"]["reason"] == "REVOKED"
 
 
-@slow
+@pytest.mark.soak
 def test_both_ends_name_a_callers_expired_certificate(site):
     site.change_roster("--days", 800)
     site.restart(site.cluster.coordinator)
@@ -69,7 +67,7 @@ def test_both_ends_name_a_callers_expired_certificate(site):
     site.client("job", "list")
 
 
-@slow
+@pytest.mark.soak
 def test_the_certificates_in_the_roster_are_renewed_every_ten_years(site):
     file = site.encrypt()
     site.cluster.stop()

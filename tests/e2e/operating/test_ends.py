@@ -1,7 +1,6 @@
 """Real clusters in which a date passes, or a custodian comes back from the past. The status must tell the truth."""
 
 import copy
-import os
 import shutil
 import time
 
@@ -20,7 +19,7 @@ from tests.support.software import write
 
 pytestmark = [
     pytest.mark.timeout(900),
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes: make soak"),
+    pytest.mark.soak,
 ]
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import re
 import signal
 import time
@@ -25,7 +24,6 @@ from tests.support.boards.processes import cluster, opened, until
 __all__ = ["cluster"]
 
 pytestmark = pytest.mark.timeout(900)
-soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
 
 
 def words(cluster):
@@ -147,7 +145,7 @@ def test_a_renewal_says_what_the_admins_must_run(cluster):
     assert process.wait() == 0
 
 
-@soak
+@pytest.mark.soak
 def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(cluster):
     join = "keyquorum-custodian join LINK --dir ~/jp-1 --id jp-1 --jurisdiction JP --address 192.0.2.9:7443"
     process, _ = cluster.start("jp-1", f"{join} --accept review")
@@ -177,7 +175,7 @@ def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(clus
     assert peek_roster((folder(cluster, "gpu-1") / "roster.json").read_bytes()).version == 2
 
 
-@soak
+@pytest.mark.soak
 def test_an_operator_is_replaced(cluster):
     if (folder(cluster, "jp-1")).exists():
         cluster.run("jp-1", "keyquorum-custodian review --dir ~/jp-1 --accept automatic")
@@ -198,7 +196,7 @@ def test_an_operator_is_replaced(cluster):
     assert refused.value.reason is Reason.REVOKED
 
 
-@soak
+@pytest.mark.soak
 def test_the_servers_stop_cleanly_and_start_again_with_their_first_commands(cluster):
     for name in ("gpu-1", "ch-1", "main"):
         process = cluster.parties[name].processes[0]
@@ -211,7 +209,7 @@ def test_the_servers_stop_cleanly_and_start_again_with_their_first_commands(clus
     run_job(cluster, "fourth")
 
 
-@soak
+@pytest.mark.soak
 def test_apply_gives_the_old_epochs_to_the_successor_of_a_lost_custodian(cluster):
     cosigner = "ueli" if cluster.parties["ueli"].processes else "per"
     for process in cluster.parties["is-1"].processes:

@@ -3,7 +3,6 @@ custodian move.
 """
 
 import json
-import os
 import re
 import secrets
 import sys
@@ -19,7 +18,7 @@ from scripts.rehearse_install import Party, Rehearsal, read_steps
 
 pytestmark = [
     pytest.mark.timeout(900),
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK"),
+    pytest.mark.soak,
 ]
 
 

@@ -1,7 +1,6 @@
 """A cluster in which no quorum exists without a tunnel. ``de-1`` reaches the coordinator only through a proxy."""
 
 import json
-import os
 import shutil
 import time
 
@@ -97,7 +96,7 @@ def test_jobs_and_ceremonies_need_no_port(site, job):
     assert reach["called_at"]
 
 
-@pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
+@pytest.mark.soak
 def test_drills_need_no_port(site):
     site.client("key", "create", "canary", "--canary", "--retain", "0s")
     site.client("drill", "run", "full", "--key", "canary")

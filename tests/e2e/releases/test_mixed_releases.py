@@ -5,7 +5,6 @@ The suite goes through one order; ``make soak`` through others, with every mixtu
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,6 @@ from tests.support import releases
 from tests.support.cluster import eventually
 from tests.support.processes.mixed import KEY, MixedCluster, mixed_cluster
 
-SOAK = bool(os.environ.get("KEYQUORUM_SOAK"))
 CUSTODIANS = ("ch-1", "de-1", "is-1")
 
 
@@ -72,7 +70,7 @@ ORDERS = {
 }
 
 
-@pytest.mark.skipif(not SOAK, reason="minutes: make soak")
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("order", ORDERS)
 def test_every_mixture_runs_jobs(tmp_path: Path, order: str) -> None:
@@ -97,7 +95,7 @@ def test_every_mixture_runs_jobs(tmp_path: Path, order: str) -> None:
             mixed.decrypt(file)
 
 
-@pytest.mark.skipif(not SOAK, reason="minutes: make soak")
+@pytest.mark.soak
 @pytest.mark.timeout(900)
 def test_a_custodian_that_missed_a_rotation_is_repaired_once_all_are_upgraded(tmp_path: Path) -> None:
     with mixed_cluster(tmp_path) as mixed:

@@ -6,7 +6,6 @@ The suite goes through one order of upgrades; ``make soak`` through others.
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -26,7 +25,6 @@ from tests.support.custodian import PASSPHRASE
 from tests.support.processes import two_owners
 from tests.support.processes.mixed import KEY, MixedCluster, mixed_cluster
 
-SOAK = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes: make soak")
 CUSTODIANS, WORKER = ("ch-1", "de-1", "is-1"), "gpu-1"
 
 
@@ -160,8 +158,8 @@ def restore(scene: Scene, backup: Path) -> None:
 
 ORDERS = [
     pytest.param(("ch-1", "de-1", "coordinator", "is-1", WORKER), id="two custodians first"),
-    pytest.param(("coordinator", WORKER, *CUSTODIANS), id="the coordinator first", marks=SOAK),
-    pytest.param((WORKER, *CUSTODIANS, "coordinator"), id="the worker first", marks=SOAK),
+    pytest.param(("coordinator", WORKER, *CUSTODIANS), id="the coordinator first", marks=pytest.mark.soak),
+    pytest.param((WORKER, *CUSTODIANS, "coordinator"), id="the worker first", marks=pytest.mark.soak),
 ]
 
 

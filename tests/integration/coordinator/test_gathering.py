@@ -122,6 +122,7 @@ async def test_workers_for_one_job_can_share_a_name_and_a_spare_replaces_a_lost_
     assert (await refusal(meeting)).reason is Reason.ROLE
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("how", ["error", "restart", "stopped", "quarantine"])
 async def test_all_ranks_lose_the_job_with_one_of_them(running, owner, alice, how):
     job, (*others, (last, its)) = await started(running, owner, alice, 3)
@@ -210,6 +211,7 @@ async def lose_a_rank(running, job, alice, attempt, parts, how):
     return (await state(alice, job)).state
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("how", ["silence", "broken link"])
 @pytest.mark.parametrize(("parts", "last"), [(("ckpt-a", "ckpt-a1"), "ready"), (("ckpt-a",), "failed")])
 async def test_attempts_count_from_the_last_checkpoint_of_all_ranks(running, owner, alice, parts, last, how):
@@ -224,6 +226,7 @@ async def attempt_under_one_name(worker, job):
     return ranks
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("rank", "kind"), [(0, "result"), (0, "ckpt-a"), (1, "part-1"), (1, "ckpt-a1")])
 async def test_only_the_present_rank_writes_its_artifact(running, owner, alice, worker, rank, kind):
     job = await ready(owner, alice, 2)
@@ -268,6 +271,7 @@ async def test_the_error_of_a_rank_counts_in_each_attempt(running, owner, alice)
         assert [(await gives_up(machines[1], last)).state for _ in range(2)] == ["ready"] * 2
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("how", ["error", "stopped", "failure"])
 async def test_a_slow_call_of_an_earlier_rank_does_not_end_the_next_attempt(
     running, owner, alice, worker, monkeypatch, how
@@ -292,6 +296,7 @@ async def test_a_slow_call_of_an_earlier_rank_does_not_end_the_next_attempt(
     assert [await proceeds(worker, each) for each in new] == [True, True]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("how", ["silence", "broken link"])
 @pytest.mark.parametrize(("day", "last"), [(86400, "failed"), (1, "ready")])
 async def test_a_job_that_saves_a_checkpoint_and_always_fails_ends(running, owner, alice, day, last, how, monkeypatch):

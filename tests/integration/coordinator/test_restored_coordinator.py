@@ -62,6 +62,7 @@ async def scene(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
     await made.stop_custodians()
 
 
+@pytest.mark.sampled(1)
 async def test_lost_leaves_come_back_from_custodians(scene: Scene) -> None:
     for lost in (1, 5, 500):
         backup = scene.dump()
@@ -78,6 +79,7 @@ async def test_lost_leaves_come_back_from_custodians(scene: Scene) -> None:
         assert len(set(after)) == len(after), "no leaf is written twice"
 
 
+@pytest.mark.sampled(1)
 async def test_custodians_keep_the_leaves_that_come_with_checkpoints(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,6 +95,7 @@ async def test_custodians_keep_the_leaves_that_come_with_checkpoints(
         assert all_leaves(running.server.sequencer._ledger)[: len(before)] == before
 
 
+@pytest.mark.sampled(1)
 async def test_without_copies_it_writes_nothing_until_an_auditor_has_one(scene: Scene, tmp_path: Path) -> None:
     backup = scene.dump()
     async with scene.coordinator() as running:
@@ -130,6 +133,7 @@ async def test_without_copies_it_writes_nothing_until_an_auditor_has_one(scene: 
         await scene.release(running)
 
 
+@pytest.mark.sampled(1)
 async def test_a_backup_from_before_a_wrong_stored_leaf_gets_the_signed_one_from_custodians(scene: Scene) -> None:
     backup = scene.dump()
     async with scene.coordinator() as running:
@@ -142,6 +146,7 @@ async def test_a_backup_from_before_a_wrong_stored_leaf_gets_the_signed_one_from
         assert all_leaves(running.server.sequencer._ledger)[: len(before)] == before
 
 
+@pytest.mark.sampled(1)
 async def test_a_stopped_coordinator_no_longer_uses_its_stores(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """A connection that stays open prevents a copy of the database, or keeps data out of it."""
     began, ended = threading.Event(), threading.Event()
@@ -158,6 +163,7 @@ async def test_a_stopped_coordinator_no_longer_uses_its_stores(scene: Scene, mon
     assert ended.is_set()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("damage", ["lost leaves", "another leaf than the signed one"])
 async def test_a_continuation_releases_keys_again(scene: Scene, damage: str) -> None:
     backup = scene.dump()
@@ -191,6 +197,7 @@ async def test_a_continuation_releases_keys_again(scene: Scene, damage: str) -> 
         assert follow_continuation(first, seen).size == seen.size
 
 
+@pytest.mark.sampled(1)
 async def test_a_log_that_lacks_nothing_is_not_continued(scene: Scene) -> None:
     jobs = Database(make_engine(scene.config.database_url))
     with pytest.raises(StateError, match="lost no leaves"):
@@ -198,6 +205,7 @@ async def test_a_log_that_lacks_nothing_is_not_continued(scene: Scene) -> None:
     jobs.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("origin", ["other/ledger-3", "other/ledger-2", "demo/ledger-2"])
 def test_a_continuation_never_takes_the_files_of_an_earlier_log(tmp_path: Path, origin: str) -> None:
     config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
@@ -226,6 +234,7 @@ def filled(signed: SignedCheckpoint, name: str) -> bytes:
     return bare(signed).with_signatures(*lines).encode()
 
 
+@pytest.mark.sampled(1)
 async def test_custodians_answer_after_a_coordinator_has_sent_a_full_note(scene: Scene) -> None:
     async with scene.coordinator() as running:
         await scene.add(running, 3)
@@ -238,6 +247,7 @@ async def test_custodians_answer_after_a_coordinator_has_sent_a_full_note(scene:
         await scene.release(running)
 
 
+@pytest.mark.sampled(1)
 async def test_one_custodian_cannot_stop_a_restore_with_a_full_note(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,6 +269,7 @@ async def test_one_custodian_cannot_stop_a_restore_with_a_full_note(
         await scene.release(running)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["invented names", "false signatures"])
 async def test_one_custodian_cannot_say_who_has_accepted_a_checkpoint(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, lie: str
@@ -298,6 +309,7 @@ async def test_one_custodian_cannot_fill_the_memory_with_copies(tmp_path: Path) 
     assert liar.ledger_copies.Read.call_count <= 65
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", [b"{}", bytes(70_000)], ids=["small", "huge"])
 async def test_one_custodian_cannot_hold_up_the_lost_leaves(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lie: bytes
@@ -323,6 +335,7 @@ async def test_one_custodian_cannot_hold_up_the_lost_leaves(
     behind.close()
 
 
+@pytest.mark.sampled(1)
 async def test_without_custodians_it_is_reached_but_writes_nothing(scene: Scene) -> None:
     await scene.stop_custodians()
     async with scene.coordinator("asking") as running:
@@ -341,6 +354,7 @@ def test_a_log_opens_read_only_while_it_is_unconfirmed(tmp_path: Path) -> None:
     log.close()
 
 
+@pytest.mark.sampled(1)
 async def test_the_changes_of_lost_leaves_come_back_without_a_request(scene: Scene) -> None:
     await scene.stop_custodians()
     new_roster(scene.committee, oldest_release=RELEASE)

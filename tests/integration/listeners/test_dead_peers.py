@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import time
 from collections.abc import AsyncIterator
 
@@ -15,7 +14,7 @@ import pytest
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.certificates import self_signed
 
-pytestmark = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes: make soak")
+pytestmark = pytest.mark.soak
 NOW = int(time.time())
 SERVER = self_signed("demo", "coordinator", "main", now=NOW)
 CLIENT = self_signed("demo", "owner", "alice", now=NOW)

@@ -15,11 +15,11 @@ from keyquorum_core.datasets.header import Sealed, sign_header
 from keyquorum_core.errors import Reason
 from tests.support.keys import erasures as spared
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import _destroy, moved, recover, restore, stored_epoch
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["moved", "older", "scene"]
+__all__ = ["moved", "scene", "upgraded_cluster"]
 
 
 async def plant(scene, moved, signer):

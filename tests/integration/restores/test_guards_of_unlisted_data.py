@@ -12,12 +12,12 @@ from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1.data_store_pb2 import AnnounceDataRequest
 from tests.support.keys.earlier_quorums import bobs_profile, member, with_bob
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import lost, moved, objects, restore, without_timers
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
 
-__all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
+__all__ = ["lost", "moved", "owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
 
 FOR_ALICE = 'acts_for = "alice"\n'
 

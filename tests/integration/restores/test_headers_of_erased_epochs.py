@@ -10,12 +10,12 @@ from keyquorum_coordinator.ceremonies.learning import Learning
 from keyquorum_core.errors import Reason
 from tests.support.keys.erasures import DOWN
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import _destroy, backed_up, opened, pushed, restore, without_timers
 from tests.support.rights.stored_data import announce
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["older", "scene", "without_timers"]
+__all__ = ["scene", "upgraded_cluster", "without_timers"]
 
 
 @pytest.mark.parametrize("cause", ["receipt", "restore"])

@@ -16,13 +16,13 @@ from keyquorum_core.errors import Reason
 from tests.support.keys.earlier_quorums import with_bob
 from tests.support.keys.erasures import DOWN
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import _destroy, lost, moved, pushed, restore, stored_epoch, without_timers
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce, seal
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
+__all__ = ["lost", "moved", "owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
 
 
 @pytest.mark.parametrize("harm", ["replace", "remove"])

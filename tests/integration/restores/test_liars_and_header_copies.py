@@ -15,7 +15,7 @@ from keyquorum_protos.v1 import data_store_pb2 as pb
 from tests.support.keys.earlier_quorums import bobs_profile, kept, member, with_bob
 from tests.support.keys.erasures import DOWN
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import (
     _destroy,
     lie,
@@ -31,7 +31,7 @@ from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
+__all__ = ["lost", "moved", "owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
 
 
 async def test_one_custodian_neither_invents_nor_hides_an_erasure(scene, moved, monkeypatch):

@@ -9,10 +9,10 @@ from keyquorum_coordinator.data import catalogue, header_copies
 from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_core.errors import Reason, RefusedError
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import _destroy, moved, recover, restore, stored_epoch
 
-__all__ = ["moved", "older", "scene"]
+__all__ = ["moved", "scene", "upgraded_cluster"]
 
 
 @pytest.mark.parametrize("erased", ["before", "after"])

@@ -12,7 +12,7 @@ from keyquorum_core.errors import Reason
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.erasures import DOWN
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import (
     _destroy,
     backed_up,
@@ -27,7 +27,7 @@ from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["older", "owners", "scene", "with_bob", "without_timers"]
+__all__ = ["owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
 
 FOR_ALICE = 'acts_for = "alice"\n'
 

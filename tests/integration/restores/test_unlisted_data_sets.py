@@ -10,12 +10,12 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_protos.v1.data_store_pb2 import DataSetName
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.live_cluster import connect, fails, older, scene
+from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import lost, moved, objects, pushed, restore, stored_epoch, without_timers
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
 
-__all__ = ["lost", "moved", "older", "owners", "scene", "with_bob", "without_timers"]
+__all__ = ["lost", "moved", "owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
 
 
 async def test_only_a_signed_removal_deletes_a_data_set_that_the_database_lacks(scene, lost):

@@ -25,13 +25,14 @@ from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify
 from tests.support.keys.held_requests import delay
 from tests.support.keys.invented_epochs import WorkerLink
-from tests.support.keys.live_cluster import connect, fails, next_roster, older
+from tests.support.keys.live_cluster import connect, fails, next_roster, older, upgraded_cluster
 from tests.support.rights.services import Owners, owners
 from tests.support.scenes.changes import owners_change
 
-__all__ = ["older", "owners"]
+__all__ = ["older", "owners", "upgraded_cluster"]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("by_operators", [(False, False), (True, False), (False, True)])
 async def test_a_revoked_signer_counts_only_if_owners_have_signed_every_step(owners, by_operators):
     first, second = owners.new("alice"), owners.new("alice")
@@ -114,6 +115,7 @@ async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners
         await owners.expect(each, runs=False)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("command", ["revoke the name", "revoke the id", "create", "create after the recovery"])
 async def test_an_agent_runs_only_what_a_recovery_passes_on(owners, command):
     lost = owners.new("alice")

@@ -149,6 +149,7 @@ async def test_failing_job_uploads_its_log_and_a_signed_statement(
     assert job.log() == "so far\n"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("code", ["UNAVAILABLE", "CANCELLED", "INTERNAL", "UNKNOWN"])
 async def test_broken_transfers_go_on_where_they_stopped(
     cluster: FakeCluster, tmp_path: Path, scratch: Path, code: str
@@ -410,6 +411,7 @@ async def test_command_says_when_it_is_ready_and_how_the_job_ended(
     assert job.log() == "hello\n"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("number", "drain"),
     [(signal.SIGTERM, "0.5"), (signal.SIGINT, "60"), (signal.SIGQUIT, "60"), (signal.SIGUSR1, "60")],
@@ -452,6 +454,7 @@ def files_with(marker: bytes, top: Path) -> list[Path]:
 STEPS = ["claimed", "attesting", "downloading", "running", "uploading", "completing"]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("step", STEPS)
 async def test_worker_killed_at_any_step_is_restarted_and_does_the_job(
     cluster: FakeCluster, start: Start, tmp_path: Path, scratch: Path, step: str

@@ -11,6 +11,7 @@ from keyquorum_core.joining.documents import MEMBERS, Document
 from keyquorum_custodian.enrolment import initialise
 from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support.board import PASSPHRASE, Scene
+from tests.support.samples.snapshots import built_once
 
 DAY = 86400
 OPERATORS = ("olga", "per", "quinn")
@@ -30,10 +31,9 @@ def owners_at(scene, **options):
         return sorted(node.owners.all().keys() - {"drill"})
 
 
-@pytest.fixture(scope="module")
-def founded(tmp_path_factory):
+@built_once
+def _found(root):
     """A cluster with an id, and the same one under a roster without."""
-    root = tmp_path_factory.mktemp("hidden")
     with pytest.MonkeyPatch.context() as patch:
         for function in (initialise, save_keys):
             patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 20})
@@ -52,7 +52,11 @@ def founded(tmp_path_factory):
                 agree(scene, "quinn", classifications=["research", "medical"], **declared)
                 scene.deliver("ch-1")
                 assert bool(scene.board.register.roster.cluster_id) == (name == "ledger")
-        yield root
+
+
+@pytest.fixture(scope="module")
+def founded():
+    return _found()
 
 
 @pytest.fixture

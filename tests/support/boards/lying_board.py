@@ -11,6 +11,7 @@ from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_custodian.enrolment import initialise
 from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support.board import PASSPHRASE, Scene
+from tests.support.samples.snapshots import built_once
 from tests.support.vendor import known_rsa_keys
 
 MEMBERS = {"per": "operator", "alice": "owner", "gpu-1": "worker"} | dict.fromkeys(
@@ -18,10 +19,9 @@ MEMBERS = {"per": "operator", "alice": "owner", "gpu-1": "worker"} | dict.fromke
 )
 
 
-@pytest.fixture(scope="module")
-def made(tmp_path_factory):
+@built_once
+def _call_and_found(root):
     """Folders after the telephone calls (``called``), and after the first signatures (``founded``)."""
-    root = tmp_path_factory.mktemp("board")
     with known_rsa_keys():
         vendor = DevelopmentVendor.create(now=int(time.time()))
     with pytest.MonkeyPatch.context() as patch:
@@ -38,7 +38,11 @@ def made(tmp_path_factory):
             shutil.copytree(scene.root, root / "called")
             scene.agree()
             scene.deliver("ch-1")
-        yield root
+
+
+@pytest.fixture(scope="module")
+def made():
+    return _call_and_found()
 
 
 @pytest.fixture

@@ -35,12 +35,11 @@ from keyquorum_core.release.key_request import KeyRequest, SignedRequest
 from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
 from keyquorum_core.release.slots import SLOT_BYTES, encode_columns
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.attempt.holding import Holder
 from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import reviews_pb2
-from tests.support.custodian import PASSPHRASE, save_keys
+from tests.support.custodian import PASSPHRASE
 from tests.support.fake_coordinator import share
 from tests.support.keys import live_cluster as stated
 from tests.support.keys.live_cluster import connect, next_roster
@@ -183,16 +182,7 @@ def bobs_profile(scene, more=""):
 
 @pytest.fixture(autouse=True)
 def with_bob(monkeypatch):
-    build = stated.build_committee
-
-    def more(folder):
-        c = build(folder)
-        save_keys(c.folder, "bob", "owner")
-        for name in c.ids:
-            add_owner(c.directory(name) / "owners", (c.folder / "bob.pub.json").read_bytes())
-        return c
-
-    monkeypatch.setattr(stated, "build_committee", more)
+    monkeypatch.setattr(stated, "FURTHER_OWNERS", ("bob",))
 
 
 def held(job, manifest, reviewers, text):

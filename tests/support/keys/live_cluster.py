@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import io
 import shutil
+from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
@@ -16,13 +17,18 @@ from keyquorum.admin.inbox.completion import Completion
 from keyquorum.cli.ui.cluster import view
 from keyquorum.cluster.keys import fetch_epochs
 from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.config import load_config
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import RELEASE
-from tests.support.custodian import PASSPHRASE, build_committee, new_roster
-from tests.support.scenes.ceremony_scene import open_scene
+from keyquorum_custodian.trust.owners import add_owner
+from tests.support.custodian import PASSPHRASE, build_committee, new_roster, save_keys
+from tests.support.samples.snapshots import snapshot
+from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene
 from tests.support.scenes.coordinator import Running, write_roster
 
 ABOUT = {"classification": "internal"}
+FURTHER_OWNERS = ()
+"""The owners besides alice. A module's fixture can set this."""
 
 
 async def next_roster(scene, **changes):
@@ -33,10 +39,19 @@ async def next_roster(scene, **changes):
     await scene.stop()
     new_roster(committee, **changes)
     write_roster(config, committee.roster, committee.operator.identity)
-    for name in committee.ids:
+    await _start_again(scene, config)
+    await _enter_roster(scene)
+
+
+async def _start_again(scene, config):
+    for name in scene.committee.ids:
         await scene.up(name)
-    scene.running = await Running.again(config, committee)
+    scene.running = await Running.again(config, scene.committee)
     scene.operator = scene.running.caller("operator", "olga")
+
+
+async def _enter_roster(scene):
+    config = scene.running.config
     await scene.running.server.changes.enter(config.path(config.roster).read_bytes())
     await scene.running.server.changes.take_offers(decide=True)
 
@@ -59,27 +74,61 @@ def connect(scene):
     return keyquorum.aio.connect(own, passphrase=PASSPHRASE)
 
 
-@pytest.fixture
-async def older(tmp_path, monkeypatch):
-    """A cluster with ``key-1``, whose roster names no oldest release. Nothing is repaired or erased by itself."""
-
-    async def never(self):
-        pass
-
-    monkeypatch.setattr(Tending, "forever", never)
-    monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", ())
-    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
-    async with open_scene(build_committee(tmp_path / "custodians"), tmp_path / "coordinator") as scene:
+async def _build(folder, oldest_release, owners):
+    committee = build_committee(folder / "custodians")
+    for owner in owners:
+        save_keys(committee.folder, owner, "owner")
+        for name in committee.ids:
+            add_owner(committee.directory(name) / "owners", (committee.folder / f"{owner}.pub.json").read_bytes())
+    async with open_scene(committee, folder / "coordinator") as scene:
         await scene.generate()
         async with connect(scene) as client:  # an upgrade keeps only the policies that nodes have used
             (await client.data_key("key-1", **ABOUT)).close()
+        if oldest_release:
+            await next_roster(scene, oldest_release=oldest_release)
+    return committee
+
+
+def without_repairs(monkeypatch):
+    """Nothing is repaired or erased by itself, and clients do not pause before they ask again."""
+    monkeypatch.setattr(Tending, "forever", AsyncMock())
+    monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", ())
+    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
+
+
+@asynccontextmanager
+async def _from_snapshot(folder, monkeypatch, oldest_release):
+    without_repairs(monkeypatch)
+    saved = snapshot(_build, oldest_release, FURTHER_OWNERS)
+    if not saved.is_built:
+        saved.value = await _build(saved.folder, oldest_release, FURTHER_OWNERS)
+    saved.copy_to(folder)
+    scene = CeremonyScene(saved.value.at(folder / "custodians"), folder / "coordinator")
+    await _start_again(scene, load_config(scene.folder))
+    try:
+        yield scene
+    finally:
+        await scene.stop()
+
+
+@pytest.fixture
+async def older(tmp_path, monkeypatch):
+    """A cluster whose roster names no oldest release."""
+    async with _from_snapshot(tmp_path, monkeypatch, "") as scene:
         yield scene
 
 
 @pytest.fixture
-async def scene(older):
-    await next_roster(older, oldest_release=RELEASE)
-    return older
+async def upgraded_cluster(tmp_path, monkeypatch):
+    """The same after its upgrade. Fixtures build on this name, because many modules have a ``scene`` of their own."""
+    async with _from_snapshot(tmp_path, monkeypatch, RELEASE) as scene:
+        await _enter_roster(scene)  # it waits until the coordinator has heard all custodians
+        yield scene
+
+
+@pytest.fixture
+def scene(upgraded_cluster):
+    return upgraded_cluster
 
 
 async def fails(reason, call):

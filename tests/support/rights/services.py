@@ -17,13 +17,12 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.release.services import require_in_force
 from keyquorum_gpu_worker.agent.standing import require_standing
 from tests.support.agents import describe
 from tests.support.keys.invented_epochs import WorkerLink
-from tests.support.keys.live_cluster import fails, next_roster
+from tests.support.keys.live_cluster import fails
 from tests.support.scenes.changes import acceptance, owners_change
 
 
@@ -84,9 +83,8 @@ class Owners:
 
 
 @pytest.fixture
-async def owners(older):
-    await next_roster(older, oldest_release=RELEASE)
-    return Owners(older)
+def owners(upgraded_cluster):
+    return Owners(upgraded_cluster)
 
 
 TERMS = {"key": "key-1", "until": "1h"}

@@ -13,6 +13,7 @@ HERE = Path(__file__).parent
 WITH_FILES = ("arguments", "data", "files", "results", "storage")
 
 
+@pytest.mark.sampled
 @pytest.mark.timeout(900)
 def test_the_clients_tests_pass_with_the_standard_library_of_windows(tmp_path):
     names = ["*"] if os.environ.get("KEYQUORUM_SOAK") else WITH_FILES

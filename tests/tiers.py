@@ -1,0 +1,104 @@
+"""The pytest plugin that chooses tests by their markers. See "Tests" in CONTRIBUTING.md.
+
+Each case belongs to one tier:
+
+- ``quick`` (``make test``): a test without a marker, or with ``quick`` in a slow module
+- ``slow`` (``make test-all``): a test with ``slow``
+- a part of ``make test-release``: a test with that part's marker, or a case that ``sampled`` leaves out
+"""
+
+import os
+from collections import defaultdict
+
+import pytest
+
+CI_TIERS = ("quick", "slow")
+PARTS = ("soak", "explore", "years", "guest", "images")
+EXPECTED_SKIPS = (
+    # Each of these is one half of a pair: another test runs where this one cannot.
+    "the liboqs C library is",
+    "MPICH is installed",
+    "this kernel has WireGuard",
+    # These depend on the kernel, and no package can provide them.
+    "this kernel has no TCP_MD5SIG",
+    "this process may not write to /sys",
+)
+
+
+def pytest_addoption(parser):
+    parser.addoption("--tier", choices=(*CI_TIERS, *PARTS), help="run only this tier; default: quick and slow")
+    parser.addoption("--strict-skips", action="store_true", help="fail on a skip that tests/tiers.py does not expect")
+
+
+def pytest_configure(config):
+    markers = (
+        "quick: in `make test`, although its module is slow",
+        "slow: in `make test-all`, because it takes long or needs a system package",
+        "sampled(cases=None, part='soak'): CI runs so many cases, or a small size. The part runs all of it",
+        *(f"{part}: only in this part of `make test-release`" for part in PARTS),
+    )
+    for marker in markers:
+        config.addinivalue_line("markers", marker)
+    if (tier := config.getoption("tier")) in PARTS:
+        os.environ[f"KEYQUORUM_{tier.upper()}"] = "1"  # a sampled test can choose its size by this
+
+
+def evenly_spaced(cases, number):
+    """So many of the cases. They include the last one, which often goes furthest."""
+    last = len(cases) - 1
+    steps = max(number - 1, 1)
+    return [cases[index] for index in sorted({last - last * step // steps for step in range(min(number, len(cases)))})]
+
+
+def _marked_tier(item):
+    """A part's marker wins. Otherwise the marker that is closest to the test does."""
+    names = [marker.name for marker in item.iter_markers()]
+    parts = [name for name in names if name in PARTS]
+    return next(iter(parts + [name for name in names if name in CI_TIERS]), "quick")
+
+
+def _part_with_all_cases(item):
+    sampled = item.get_closest_marker("sampled")
+    return sampled and sampled.kwargs.get("part", "soak")
+
+
+def tiers_of(items):
+    tiers = {item: _marked_tier(item) for item in items}
+    tests = defaultdict(list)
+    for item in items:
+        if tiers[item] in CI_TIERS:
+            tests[item.nodeid.partition("[")[0]].append(item)
+    for cases in tests.values():
+        sampled = cases[0].get_closest_marker("sampled")
+        if sampled and sampled.args:
+            left_out = set(cases).difference(evenly_spaced(cases, *sampled.args))
+            tiers |= dict.fromkeys(left_out, _part_with_all_cases(cases[0]))
+    return tiers
+
+
+def pytest_collection_modifyitems(config, items):
+    tier = config.getoption("tier")
+    wanted = {tier} if tier else set(CI_TIERS)
+    tiers = tiers_of(items)
+    chosen = {item for item in items if tiers[item] in wanted or _part_with_all_cases(item) in wanted}
+    config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
+    items[:] = [item for item in items if item in chosen]
+
+
+def _judge_skip(report, config):
+    if report.skipped and config.getoption("strict_skips") and not hasattr(report, "wasxfail"):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if not reason.startswith(EXPECTED_SKIPS):
+            report.outcome = "failed"
+            report.longrepr = f"An unexpected skip: {reason}"
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item):
+    return _judge_skip((yield), item.config)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report(collector):
+    return _judge_skip((yield), collector.config)
