@@ -16,6 +16,7 @@ def _parser():
     parser.add_argument("--seed", type=int, help="that of the first history; default: random, or 0 with --story")
     parser.add_argument("--runs", type=int, default=20, help="the number of histories")
     parser.add_argument("--steps", type=int, default=100, help="the length of each history")
+    parser.add_argument("--topics", default="", help="use only these, such as keys,crashes; default: random ones")
     parser.add_argument("--story", help="run only this story, and print each step")
     parser.add_argument("--outputs", type=Path, help="write the output of the last history's processes to this file")
     parser.add_argument("--clusters", type=Path, help="keep the clusters' set-up in this folder for later runs")
@@ -48,7 +49,10 @@ def _explain(run, kind, steps, seed, report):
 def _histories(parser, options):
     if options.story is None:
         first = secrets.randbelow(10**6) if options.seed is None else options.seed
-        return [(seed, *stories.invent(seed, options.steps)) for seed in range(first, first + options.runs)]
+        topics = options.topics.replace(",", " ").split()
+        if not set(topics) <= set(stories.topics()):
+            parser.error(f"the topics are: {', '.join(stories.topics())}")
+        return [(seed, *stories.invent(seed, options.steps, topics)) for seed in range(first, first + options.runs)]
     kind, _, steps = options.story.partition(";")
     if kind not in stories.KINDS:
         parser.error(f"a story begins with one of: {', '.join(stories.KINDS)}")

@@ -79,13 +79,19 @@ def lie(history, kind, call):
     history.liar.plan(LIES[kind], int(call))
 
 
-@step("coordinator's backups")
+@step("lies", 1.5)
+def custodian_lies(history):
+    _harm(history, "lies", history.lying_custodian.name)
+    history.lying_custodian.lies_left = 6
+
+
+@step("restores")
 def back_up_coordinator(history):
     history.cluster.back_up_coordinator()
     history.backed_up_at = clock.now
 
 
-@step("coordinator's backups", 0.7)
+@step("restores", 0.7)
 def restore_coordinator(history):
     if history.backed_up_at is None:
         return
@@ -96,7 +102,7 @@ def restore_coordinator(history):
         thing.is_rolled_back |= thing.changed_at > history.backed_up_at
 
 
-@step("lost custodians", 0.4)
+@step("losses", 0.4)
 def back_up_custodians(history):
     for name in filter(history.cluster.is_running, history.cluster.custodians):
         if history.procedure(partial(history.cluster.back_up_custodian, name)).ok:
@@ -107,13 +113,13 @@ def _epochs(history):
     return {key.name: key.newest for key in history.model.all(Key)}
 
 
-@step("lost custodians", 0.15)
+@step("losses", 0.15)
 def lose(history, custodian):
     heal(history)  # another one may have missed an epoch
     _destroy(history, [custodian])
 
 
-@step("lost custodians", 0.1)
+@step("losses", 0.1)
 def lose_quorum(history):
     """Does nothing unless their backups have every epoch."""
     heal(history)
@@ -134,6 +140,7 @@ def heal(history):
         return
     cluster = history.cluster
     history.liar.plan(None)
+    history.lying_custodian.lies_left = 0
     for machine in cluster.machines.values():
         machine.mend()
     network.reset_silent_calls()

@@ -10,6 +10,7 @@ from tests.simulation import known, network
 from tests.simulation.cluster import Cluster, CommandError
 from tests.simulation.kernel import Process, Thread, clock
 from tests.simulation.lies import Liar
+from tests.simulation.lying_custodian import LyingCustodian
 from tests.simulation.model import NO, YES, Invariant, ViolationError
 from tests.simulation.programs import PASSPHRASE
 from tests.simulation.shares import Shares
@@ -45,11 +46,12 @@ class Session:
 
 
 class History:
-    def __init__(self, kind, model):
+    def __init__(self, kind, model, other_cluster):
         self.cluster = Cluster(kind)
         self.model = model
-        self.liar = Liar()
-        self.shares = Shares(model)
+        self.liar = Liar(other_cluster)
+        self.lying_custodian = LyingCustodian(self.cluster.custodians[0])
+        self.shares = Shares(model, self.lying_custodian.lies.__contains__)
         self.faults = set()
         """Pairs of fault and machine, since the cluster was last healed."""
         self.all_faults = set()
@@ -65,6 +67,7 @@ class History:
         self._step = ""
         network.taps += [self.liar.record, self.shares.record]
         network.impostors.append(self.liar.impostor)
+        network.forgers.append(self.lying_custodian.falsify)
 
     def take(self, step):
         """Raises :class:`ViolationError`, unless that is a known failure after which the story can go on."""

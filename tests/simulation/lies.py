@@ -11,12 +11,15 @@ from keyquorum_runtime.rpc.errors import to_status
 from tests.simulation.stories import OPERATOR, OWNERS
 from tests.support.lies.liar import Lie, agreeable, all_rpcs
 
-LIES = {lie.name.lower(): lie for lie in Lie if lie is not Lie.OTHER_CLUSTER}
+LIES = {lie.name.lower(): lie for lie in Lie}
 _MOST = 4
 
 
 class Liar:
-    def __init__(self):
+    """``other_cluster`` is what :meth:`last_answers` has returned there."""
+
+    def __init__(self, other_cluster):
+        self._other_cluster = other_cluster
         self._rpcs = all_rpcs()
         self._tape = defaultdict(lambda: defaultdict(list))
         self.plan(None)
@@ -31,6 +34,9 @@ class Liar:
     def record(self, call, is_answer, data):
         if is_answer and _is_of_a_person(call):
             self._tape[call.method][call].append(data)
+
+    def last_answers(self):
+        return {method: list(calls.values())[-1] for method, calls in self._tape.items() if calls}
 
     def impostor(self, call):
         if self._lie is None or not _is_of_a_person(call) or self.told == _MOST:
@@ -51,6 +57,8 @@ class Liar:
             await context.abort_with_status(rpc_status.to_status(to_status(error)))
         request = await call.requests.get(bytes)
         answers = [agreeable(self._rpcs[call.method], b"" if request is EOF else request)]
+        if self._lie is Lie.OTHER_CLUSTER:
+            answers = self._other_cluster.get(call.method, answers)
         for earlier, recorded in self._tape[call.method].items():
             if self._lie is (Lie.REPLAY if earlier.process.machine is call.process.machine else Lie.OTHER_OWNER):
                 answers = recorded

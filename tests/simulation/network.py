@@ -17,6 +17,7 @@ import grpc
 import grpc.aio
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
+from google.protobuf.message import DecodeError
 from grpc import StatusCode
 from grpc.aio import EOF
 
@@ -32,6 +33,8 @@ taps = []
 """Functions that get each message as it is sent: the call, whether it is an answer, and the bytes."""
 impostors = []
 """Functions that get each new call, and may return a coroutine function to serve it in place of its handler."""
+forgers = []
+"""Functions that get each call with its next answer, and return that answer, false bytes, or a status."""
 _silent_calls = []
 
 
@@ -177,6 +180,8 @@ class Call:
         except asyncio.CancelledError:
             self.cancel()
             raise
+        except DecodeError:
+            return None  # as grpc.aio does
         if message is not EOF or self._status[0] is StatusCode.OK:
             return message
         code, details = self._status
@@ -249,7 +254,11 @@ class Context:
         return await self.call.requests.get(self._handler.request_deserializer)
 
     async def write(self, message):
-        self.call.send(self.call.answers, (self._handler.response_serializer or bytes)(message))
+        for forge in forgers:
+            message = forge(self.call, message)
+        if isinstance(message, grpc.Status):
+            await self.abort_with_status(message)
+        self.call.send(self.call.answers, message if isinstance(message, bytes) else message.SerializeToString())
 
     async def abort(self, code, details="", trailing_metadata=()):
         self.call.trailing = trailing_metadata or self.call.trailing

@@ -56,6 +56,11 @@ def _change(history, thing, function):
     return outcome
 
 
+def _controls(model, thing):
+    """Whether its owner can change it."""
+    return min(model.stands(thing.owner), thing.exists)
+
+
 # -- keys
 
 
@@ -174,17 +179,21 @@ def open_copy(history, person, data):
     history.check_opening(outcome, person, data, is_allowed, YES if team == data.owner else MAYBE)
 
 
-@step("keys")
+@step("keys", 3)
 def rewrap(history, data):
-    epoch = history.model.things[data.key].newest
+    """Its new header has a copy in the store, so no restore of the coordinator may undo it."""
+    model = history.model
+    epoch = model.things[data.key].newest
     if epoch > max(data.epochs):
-        outcome = _change(history, data, lambda client: client.data_rewrap(data.name, to_epoch=epoch))
+        outcome = history.call(data.owner, lambda client: client.data_rewrap(data.name, to_epoch=epoch))
+        history.must_work(outcome, min(_controls(model, data), model.is_usable(data)), data, Invariant.OPENS)
         data.epochs = {epoch} if outcome.is_honest_ok else data.epochs | {epoch}
 
 
 @step("grants", 0.5)
 def remove(history, data):
     outcome = _change(history, data, lambda client: client.data_remove(data.name, force=True))
+    history.must_work(outcome, _controls(history.model, data), data, Invariant.DONE)
     data.exists = after(data.exists, NO, outcome.is_honest_ok)
     _end(history.model.grants(data), outcome)
 
@@ -200,7 +209,10 @@ def grant(history, data, other, new_grant):
     if other != data.owner:
         limits = {"to": other, "until": "30d", "decrypt": True}
         outcome = _change(history, data, lambda client: client.grant_create(data.name, **limits))
-        _end(history.model.grants(data, other), outcome)
+        model = history.model
+        is_allowed = min(_controls(model, data), model.stands(other), model.is_usable(data))
+        history.must_work(outcome, is_allowed, data, Invariant.DONE)
+        _end(model.grants(data, other), outcome)
         grant_id = outcome.value.id if outcome.ok else ""
         history.model.things[new_grant] = Grant(data, other, grant_id, after(NO, YES, outcome.is_honest_ok))
 
@@ -208,7 +220,9 @@ def grant(history, data, other, new_grant):
 @step("grants", 2)
 def revoke_grant(history, grant):
     if grant.id:
-        _end([grant], history.call(grant.data.owner, lambda client: client.grant_revoke(grant.id)))
+        outcome = history.call(grant.data.owner, lambda client: client.grant_revoke(grant.id))
+        history.must_work(outcome, min(_controls(history.model, grant.data), grant.holds), grant.data, Invariant.DONE)
+        _end([grant], outcome)
 
 
 @step("grants")
@@ -237,7 +251,10 @@ def remove_member(history, owner, other):
 def _set_member(history, owner, member, wanted, function):
     if owner != member:
         team = history.model.teams[owner]
-        team[member] = after(team.get(member, NO), wanted, history.call(owner, function).ok)
+        outcome = history.call(owner, function)
+        is_due = YES if wanted == YES else team.get(member, NO)
+        history.must_work(outcome, min(is_due, *map(history.model.stands, (owner, member))))
+        team[member] = after(team.get(member, NO), wanted, outcome.ok)
 
 
 @step("transfers", 0.4)
@@ -265,7 +282,9 @@ def lift_revocation(history, other):
 def _set_revoked(history, owner, wanted, option):
     line = f"keyquorum revoke owner {owner}/{owner}.pub.json --reason test {option} {AS_OPERATOR}"
     revoked = history.model.revoked
-    revoked[owner] = after(revoked.get(owner, NO), wanted, history.command(OPERATOR, line).ok)
+    outcome = history.command(OPERATOR, line)
+    history.must_work(outcome, YES if revoked.get(owner, NO) == -wanted else MAYBE)
+    revoked[owner] = after(revoked.get(owner, NO), wanted, outcome.ok)
 
 
 # -- services
@@ -296,6 +315,7 @@ def lease(history, service):
 @step("services")
 def revoke_service(history, service):
     outcome = history.call(service.owner, lambda client: client.service_revoke(service.name))
+    history.must_work(outcome, min(_controls(history.model, service), -service.is_revoked), service, Invariant.DONE)
     service.is_revoked = after(service.is_revoked, YES, outcome.ok)
 
 

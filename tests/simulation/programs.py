@@ -1,16 +1,24 @@
 """The main functions of the real roles. Only the jail, and what needs a real socket or process, is replaced."""
 
 import asyncio
+import gc
+import importlib
 import os
+import pkgutil
+import re
 import time
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
+import sqlalchemy.orm
+
 import keyquorum.cli
 import keyquorum_coordinator.cli
+import keyquorum_core
 import keyquorum_custodian.cli
 import keyquorum_gpu_worker.cli
+import keyquorum_runtime
 from keyquorum.admin.inbox import custodians as inbox_calls
 from keyquorum_coordinator.board.hosting import host
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -41,7 +49,10 @@ _COMMANDS = {
 }
 _PURE = ("_ed25519_verifies", "_ml_dsa_verifies")
 """All nodes verify the same signatures, so they share the results."""
+_NOT_LOADED = re.compile(r"__main__|\.(migrations\.env|parquet|gateway|console)")
 _LAYERS = {"namespaces": True, "own_root": True, "other_user": True, "landlock": 1, "seccomp": True}
+identities = {}
+"""The signing keys of each custodian that has started, for its lies."""
 
 
 def command(program, *arguments):
@@ -60,7 +71,9 @@ def coordinator(folder):
 
 def custodian(folder):
     launch._mend_roster(folder)
-    asyncio.run(serve.serve(open_node(folder, PASSPHRASE), print))
+    node = open_node(folder, PASSPHRASE)
+    identities[folder.name] = node.identity
+    asyncio.run(serve.serve(node, print))
 
 
 def gpu_worker(folder):
@@ -112,7 +125,20 @@ def _nothing(*_):
     return None
 
 
+def _load_everything():
+    """Each story runs in a fork. What is loaded before that is loaded once."""
+    for package in (keyquorum, keyquorum_coordinator, keyquorum_core, keyquorum_custodian, keyquorum_runtime):
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+            if not _NOT_LOADED.search(module.name):
+                importlib.import_module(module.name)
+    for name in ("alembic.command", "sqlalchemy.dialects.sqlite"):
+        importlib.import_module(name)
+    sqlalchemy.orm.configure_mappers()
+    gc.collect()
+
+
 def install():
+    _load_everything()
     for owner, name, replacement in (
         (policy_bundle, "load_policies", lambda files: _parsed_policies(tuple(files.items()))),
         *((PublicIdentity, name, cache(getattr(PublicIdentity, name))) for name in _PURE),

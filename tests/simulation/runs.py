@@ -36,9 +36,17 @@ class Report:
 def run(clusters, kind, steps, seed):
     """``clusters`` is the folder with a stopped cluster of each kind. A missing one is set up first."""
     saved = clusters / kind
-    if not saved.exists() and (report := _forked(_set_up, saved, kind, 0)).failure:
-        return report
-    return _forked(lambda history, _: _tell(history, steps), saved, kind, seed)
+    other = clusters / stories.KINDS[2 if kind == stories.KINDS[0] else 0]
+    needs_other = any(step.startswith("lie other_cluster") for step in steps)
+    for folder in (saved, other) if needs_other else (saved,):
+        if not folder.exists() and (report := _forked(_set_up, folder, 0, {})).failure:
+            return report
+    answers = _load(other / "answers") if needs_other else {}
+    return _forked(lambda history, _: _tell(history, steps), saved, seed, answers)
+
+
+def _load(file):
+    return pickle.loads(file.read_bytes())  # noqa: S301 - the simulation has written it
 
 
 def _set_up(history, saved):
@@ -55,6 +63,7 @@ def _set_up(history, saved):
     for process in cluster.processes:
         process.kill()
     Path("model").write_bytes(pickle.dumps((history.model, clock.now)))
+    Path("answers").write_bytes(pickle.dumps(history.liar.last_answers()))
     shutil.copytree(".", saved)
 
 
@@ -66,13 +75,13 @@ def _tell(history, steps):
     faults.audit(history)
 
 
-def _forked(work, saved, kind, seed):
+def _forked(work, saved, seed, other_cluster):
     with tempfile.TemporaryDirectory(prefix="keyquorum-story-", dir=IN_MEMORY) as folder:
         report = Path(folder, "report")
         if not (child := os.fork()):
             try:
                 os.chdir(folder)
-                report.write_bytes(pickle.dumps(_in_child(work, saved, kind, seed)))
+                report.write_bytes(pickle.dumps(_in_child(work, saved, seed, other_cluster)))
             except Exception:
                 traceback.print_exc()
             finally:
@@ -80,10 +89,10 @@ def _forked(work, saved, kind, seed):
         _, status = os.waitpid(child, 0)
         if not report.exists():
             return Report(f"the story's process ended with {os.waitstatus_to_exitcode(status)}")
-        return pickle.loads(report.read_bytes())  # noqa: S301 - the child wrote it
+        return _load(report)
 
 
-def _in_child(work, saved, kind, seed):
+def _in_child(work, saved, seed, other_cluster):
     signal.setitimer(signal.ITIMER_PROF, _CPU_SECONDS)
     gc.disable()  # a collection would close generators at a moment that the seed does not choose
     for name in ("HOME", "TMPDIR", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR"):
@@ -91,12 +100,12 @@ def _in_child(work, saved, kind, seed):
     model = Model()
     if saved.exists():
         shutil.copytree(saved, ".", dirs_exist_ok=True)
-        model, clock.now = pickle.loads(Path("model").read_bytes())  # noqa: S301 - _set_up wrote it
+        model, clock.now = _load(Path("model"))
     system.seed((seed, saved.exists()))
     network.chance.seed(seed)
     trace = hashlib.sha256()
     network.taps.append(lambda call, *_: trace.update(f"{clock.now:.3f} {call.method}".encode()))
-    history = History(kind, model)
+    history = History(saved.name, model, other_cluster)
     failure = ""
     try:
         work(history, saved)

@@ -13,10 +13,11 @@ from tests.simulation.stories import COORDINATOR
 
 
 class Shares:
-    def __init__(self, model):
+    def __init__(self, model, is_a_lie):
         self.violations = []
         self.count = 0
         self._model = model
+        self._is_a_lie = is_a_lie
         self._requests = {}
         self._asked_at = {}
         self._leaves = {}
@@ -24,7 +25,7 @@ class Shares:
     def record(self, call, is_answer, data):
         if call.method == "/keyquorum.v1.Workers/Release" and not is_answer:
             self._asked_at[WorkerReleaseRequest.FromString(data).job_id] = clock.now
-        if call.method != "/keyquorum.v1.Custodian/Release":
+        if call.method != "/keyquorum.v1.Custodian/Release" or (is_answer and self._is_a_lie(data)):
             return
         message = (ReleaseAnswer if is_answer else ReleaseRequest).FromString(data)
         for part in message.group or [message]:

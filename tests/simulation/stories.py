@@ -46,12 +46,16 @@ def read(text):
     return steps
 
 
-def invent(seed, length):
+def topics():
+    return sorted({known.topic for known in STEPS.values()} - {"always"})
+
+
+def invent(seed, length, chosen_topics=()):
     """Returns a kind of cluster, and steps. Each story has only some topics, so that their steps meet often."""
     chance = random.Random(seed)
     kind = KINDS[seed % len(KINDS)]
-    topics = [topic for topic in sorted({known.topic for known in STEPS.values()}) if chance.random() < 0.4]
-    usable = [known for _, known in sorted(STEPS.items()) if known.topic in ("always", *topics)]
+    chosen_topics = chosen_topics or [topic for topic in topics() if chance.random() < 0.4]
+    usable = [known for _, known in sorted(STEPS.items()) if known.topic in ("always", *chosen_topics)]
     custodians = custodians_of(kind)
     words = defaultdict(list, key=["k0"], secret=["s0"], data=["d0"], service=["v0"], custodian=custodians)
     words |= {"owner": ("alice", "alice", *OWNERS), "other": ("bob", *OWNERS), "person": OWNERS}

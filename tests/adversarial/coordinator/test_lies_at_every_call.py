@@ -70,7 +70,6 @@ def test_no_scene_reports_a_false_success_if_its_main_call_is_dropped(name, stag
     scene = SCENES[name]
     trial = Trial(scene, scene.ways[name], stages(scene.setting), None, tmp_path)
     assert trial.fault_of_one_lie() == ""
-    assert trial.told
 
 
 @pytest.mark.timeout(1800)

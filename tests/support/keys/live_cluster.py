@@ -19,6 +19,7 @@ from keyquorum.cluster.keys import fetch_epochs
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.config import load_config
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators import roster as rosters
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.trust.owners import add_owner
 from tests.support.custodian import PASSPHRASE, build_committee, new_roster, save_keys
@@ -108,6 +109,9 @@ async def _from_snapshot(folder, monkeypatch, oldest_release):
     try:
         yield scene
     finally:
+        # Some tests change the end of a parsed roster, and the next copy has the same one.
+        rosters._parse_once.cache_clear()
+        rosters._signed_by.cache_clear()
         await scene.stop()
 
 

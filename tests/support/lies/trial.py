@@ -61,8 +61,12 @@ class Trial:
     def fault_of_one_lie(self):
         """Drops the call that enters a change, or else the last one. Returns the fault in words, or nothing."""
         rehearsal = self._rehearse()
-        rpcs = list(dict.fromkeys(each.rpc for each in rehearsal))
-        return self._attempt(ENTER if ENTER in rpcs else rpcs[-1], Lie.DROP, rehearsal)
+        rpcs = dict.fromkeys(each.rpc for each in reversed(rehearsal))
+        for rpc in sorted(rpcs, key=lambda rpc: rpc != ENTER):
+            fault = self._attempt(rpc, Lie.DROP, rehearsal)
+            if fault or self.told:  # some calls are made only the first time
+                return fault
+        return "no lie was told"
 
     def faults_of_errors(self):
         """Refuses each single call, with each error that the client's code names on the way from that call."""

@@ -17,11 +17,14 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
+from grpc_status import rpc_status
 
 from keyquorum_core.crypto.signing import Identity, sign
+from keyquorum_core.errors import RETRY_AFTER, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1.changes_pb2 import EpochList
 from keyquorum_protos.v1.custodian_pb2 import DescribeResponse
 from keyquorum_protos.v1.outlook_pb2 import Needs, Outlook, Subject
+from keyquorum_runtime.rpc.errors import to_status
 
 Forms = Iterator[tuple[str, Callable[[], Any]]]
 _LARGEST = {
@@ -35,6 +38,16 @@ _LARGEST_IN_JSON = 2**53 - 1
 _EMBEDDED = (Subject, Needs, EpochList, DescribeResponse, Outlook)
 """The messages that travel as bytes. No descriptor says so, so add a new one here. The first that fits is taken."""
 _INVENTED = {FieldDescriptor.TYPE_STRING: "de-1", FieldDescriptor.TYPE_BYTES: b"de-1"}
+_REASONS = {
+    RefusedError: ("REVOKED", "POLICY", "APPROVAL", "QUARANTINED", "MEASUREMENT", "STALE", "QUOTA", "UNKNOWN_OWNER"),
+    StateError: ("NOT_FOUND", "EPOCH", "LEASE", "LEDGER_CONFLICT", "LEDGER_FORK", "LEDGER_ROLLBACK"),
+    UnavailableError: ("SEALED", "UNSUPPORTED"),
+}
+_REFUSALS = {
+    f" refused as {name}": to_status(kind(Reason[name], "it says no", details={"size": "9" * 12, RETRY_AFTER: "9999"}))
+    for kind, names in _REASONS.items()
+    for name in names
+}
 
 
 def false_values(value: Any, largest: int = _LARGEST_IN_JSON) -> dict[str, Any]:
@@ -68,6 +81,20 @@ class Forger:
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
+
+    def false_answers(self, answer: Message, oldest: Message) -> Forms:
+        """Each is a message, its bytes, or the status that ends the call. ``oldest`` is an earlier answer."""
+        fields = answer.DESCRIPTOR.fields_by_name
+        address = {name: getattr(answer, name) for name in ("request_id", "custodian") if name in fields}
+        yield " unreadable", lambda: b"\xff" * 16
+        # Of two values of a field, protobuf takes the last. So the old answer gets the id of the new request.
+        yield " replayed", lambda: oldest.SerializeToString() + type(answer)(**address).SerializeToString()
+        for how, status in _REFUSALS.items():
+            if "refusal" in fields and fields["refusal"].message_type is status.DESCRIPTOR:
+                yield how, partial(type(answer), refusal=status, **address)
+            else:
+                yield how, partial(rpc_status.to_status, status)
+        yield from self.forms(answer)
 
     def forms(self, value: Any, largest: int = _LARGEST_IN_JSON) -> Forms:
         for how, false in false_values(value, largest).items():

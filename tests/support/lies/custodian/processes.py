@@ -17,17 +17,15 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import grpc
-from grpc_status import rpc_status
 
 import keyquorum_coordinator.cli
 import keyquorum_custodian.cli
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.release import gate
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_local.cluster import Cluster
-from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import Guard
 from tests.support.lies.custodian.forgeries import Forger, false_values
 
@@ -36,16 +34,6 @@ LIAR = "ch-1"
 REHEARSAL = "rehearsal"
 """In place of a lie: the custodian is honest, and notes each lie that it could have told."""
 _HEAD_START = 0.25  # seconds; with some lies, the coordinator never sees an answer
-_REASONS = {
-    RefusedError: ("REVOKED", "POLICY", "APPROVAL", "QUARANTINED", "MEASUREMENT", "STALE", "QUOTA", "UNKNOWN_OWNER"),
-    StateError: ("NOT_FOUND", "EPOCH", "LEASE", "LEDGER_CONFLICT", "LEDGER_FORK", "LEDGER_ROLLBACK"),
-    UnavailableError: ("SEALED", "UNSUPPORTED"),
-}
-_REFUSALS = {
-    f" refused as {name}": to_status(kind(Reason[name], "it says no", details={"size": "9" * 12, RETRY_AFTER: "9999"}))
-    for kind, names in _REASONS.items()
-    for name in names
-}
 
 
 class Script:
@@ -142,23 +130,10 @@ class _LyingCustodian:
     async def _falsified(self, rpc, answer, context) -> bytes:
         # One stream has several kinds of answers. A lie in one kind must not keep the liar from telling the others.
         kind = ":".join([rpc, *filter(None, (answer.WhichOneof(each.name) for each in answer.DESCRIPTOR.oneofs))])
-        false = self._choose(kind, self._forms(answer, self._oldest.setdefault(kind, answer)), answer)
+        false = self._choose(kind, self._forger.false_answers(answer, self._oldest.setdefault(kind, answer)), answer)
         if isinstance(false, grpc.Status):
             await context.abort(false.code, false.details, false.trailing_metadata)
         return false if isinstance(false, bytes) else false.SerializeToString()
-
-    def _forms(self, answer, oldest):
-        fields = answer.DESCRIPTOR.fields_by_name
-        address = {name: getattr(answer, name) for name in ("request_id", "custodian") if name in fields}
-        yield " unreadable", lambda: b"\xff" * 16
-        # Of two values of a field, protobuf takes the last. So the old answer gets the id of the new request.
-        yield " replayed", lambda: oldest.SerializeToString() + type(answer)(**address).SerializeToString()
-        for how, status in _REFUSALS.items():
-            if "refusal" in fields and fields["refusal"].message_type is status.DESCRIPTOR:
-                yield how, partial(type(answer), refusal=status, **address)
-            else:
-                yield how, partial(rpc_status.to_status, status)
-        yield from self._forger.forms(answer)
 
     def _choose(self, kind, forms, truth):
         _, lie = self._script.read()

@@ -1,0 +1,39 @@
+"""The lies of ``tests/support/lies/custodian`` on the simulated network.
+
+The first custodian performs each call honestly, and then changes some of its answers. It signs what it has changed.
+"""
+
+import grpc
+
+from tests.simulation import network, programs
+from tests.support.lies.custodian.forgeries import Forger
+
+_CHANCE = 0.3
+"""Honest answers in between let a lie reach the later steps of an operation."""
+
+
+class LyingCustodian:
+    def __init__(self, name):
+        self.name = name
+        self.lies_left = 0
+        self.lies = set()
+        self._oldest = {}
+
+    def falsify(self, call, answer):
+        """Returns the answer, its false bytes, or a status."""
+        if call.server.machine.name != self.name:
+            return answer
+        kind = call.method, *(answer.WhichOneof(each.name) for each in answer.DESCRIPTOR.oneofs)
+        oldest = self._oldest.setdefault(kind, answer)
+        if not self.lies_left or network.chance.random() > _CHANCE:
+            return answer
+        self.lies_left -= 1
+        forms = list(Forger(programs.identities[self.name]).false_answers(answer, oldest))
+        name, make = forms[int(network.chance.random() * len(forms))]
+        print(f"the lie: {call.method}{name}")
+        false = make()
+        if isinstance(false, grpc.Status):
+            return false
+        data = false if isinstance(false, bytes) else false.SerializeToString()
+        self.lies.add(data)
+        return data
