@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import re
 import struct
+from dataclasses import replace
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -26,7 +27,9 @@ from keyquorum_core.ledger.cosignatures import (
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_SIZE
 from keyquorum_core.ledger.notes import Note, NoteSignature, parse_note
-from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
+from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey, decode_base64
+from keyquorum_core.ledger.witness_keys import WitnessKeys
+from tests.support.vendors.refusals import refusal
 
 NOW = 1_800_000_000
 ORIGIN = "log.example/keyquorum"
@@ -371,3 +374,43 @@ def test_witnesses_without_keys_or_with_a_shared_one_are_refused() -> None:
 def test_a_checkpoint_reads_back_from_its_note() -> None:
     assert Checkpoint.parse(parse_note(COSIGNED.encode()).text) == CHECKPOINT
     assert len(COSIGNED.note.signatures) == 8
+
+
+KEY, ML_DSA_KEY = KEYS["ch-1"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"name": "elsewhere"}, "a line of elsewhere"),
+        ({"key_id": bytes(4)}, "key id 00000000"),
+        ({"signature": bytes(71)}, "got 71 bytes"),
+    ],
+    ids=["name", "key id", "size"],
+)
+def test_a_line_counts_only_with_its_keys_name_id_and_size(changes: dict[str, object], words: str) -> None:
+    with refusal(Reason.SIGNATURE, words):
+        verify_signature(KEY, CHECKPOINT, replace(COSIGNED.note.signature_of(KEY), **changes))
+
+
+MALFORMED = {
+    "a time before 1970": (lambda: cosignature_message(CHECKPOINT.text(), -1), "bad time of a cosignature"),
+    "a negative start": (lambda: subtree_message("w", 0, ORIGIN, -1, 1, ROOT), "this subtree cannot be signed"),
+    "a short Ed25519 seed": (lambda: Cosigner.from_seeds("w", bytes(31), bytes(32)), "seeds have the wrong size"),
+    "a short ML-DSA seed": (lambda: Cosigner.from_seeds("w", bytes(32), bytes(31)), "seeds have the wrong size"),
+    "spare bits in base64": (lambda: decode_base64("AB==", "a key"), "a key is not base64"),
+    "a short key": (lambda: replace(ML_DSA_KEY, public=bytes(32)), "has the wrong size"),
+    "a witness's keys swapped": (lambda: WitnessKeys(ML_DSA_KEY, KEY), "not the two keys of one witness"),
+    "keys of two witnesses": (lambda: WitnessKeys(KEY, KEYS["de-1"][1]), "not the two keys of one witness"),
+    "a third key": (
+        lambda: WitnessKeys.parse(f"{KEY.encode()} {ML_DSA_KEY.encode()} {KEY.encode()}"),
+        "not a witness's pair of keys",
+    ),
+}
+
+
+@pytest.mark.parametrize("what", MALFORMED)
+def test_keys_and_messages_in_another_form_cannot_be_made(what: str) -> None:
+    make, words = MALFORMED[what]
+    with refusal(Reason.MALFORMED, words):
+        make()
