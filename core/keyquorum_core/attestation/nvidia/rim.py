@@ -342,6 +342,7 @@ def _read(data: bytes) -> etree._Element:
     except (etree.LxmlError, ValueError) as error:
         raise _malformed("document", "well-formed XML", type(error).__name__) from None
     for element in root.iter():
+        # Redundant: comments, instructions and entities begin with tokens that are refused above.
         if not isinstance(element.tag, str):
             raise _malformed("document", "only elements", "another node")
         if any(str(name).startswith("{http://www.w3.org/XML/1998/namespace}") for name in element.attrib):
