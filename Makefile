@@ -44,14 +44,29 @@ setup: $(STAMP)
 demo: $(TO_RUN)
 	$(BIN)/keyquorum demo
 
-# Three processes keep two cores busy, because many tests wait for the services' timers. Files run in the order of their
-# names, so that the short unit tests fill all processes at the end. `make test` leaves out the slow cases that
-# tests/sampled.txt lists. Tests kill processes, but never the machine, so eatmydata may skip the waits for the disk.
-.PHONY: test-all
-test: SAMPLE := --sample
-test test-all: $(STAMP)
+# The three tiers of tests (CONTRIBUTING.md). Three processes keep two cores busy, because many tests wait for timers.
+# Files run in the order of their names, so that the short unit tests fill all processes at the end.
+# Tests kill processes, but never the machine, so eatmydata may skip the waits for the disk.
+PYTEST = PYTHONDONTWRITEBYTECODE= $$(command -v eatmydata) $(BIN)/python -m pytest $(TEST_OPTIONS)
+IN_PARALLEL := -n 3 --dist loadfile --no-loadscope-reorder
+RELEASE_PARTS := mutants simulate explore flips fuzz years soak test-interop rehearse-install test-images guest-test test-platform
+
+.PHONY: test-all test-slow test-release test-programs
+test: $(STAMP)
+	$(PYTEST) $(IN_PARALLEL) --tier quick
+
+test-all: test-programs
+	$(MAKE) test test-slow TEST_OPTIONS='--strict-skips $(TEST_OPTIONS)'
+
+test-slow: $(STAMP)
+	$(PYTEST) $(IN_PARALLEL) --tier slow
+
+test-programs: $(STAMP)
 	scripts/system_packages.sh
-	$$(command -v eatmydata) $(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder $(SAMPLE)
+
+# One part's failure does not hide the results of the others.
+test-release:
+	$(MAKE) --keep-going $(RELEASE_PARTS)
 
 # The real Kubernetes, Helm, Prometheus and object stores, in a network namespace with no way out.
 .PHONY: test-interop
@@ -59,17 +74,16 @@ test-interop: $(STAMP)
 	scripts/interop_programs.sh
 	scripts/offline.sh $(BIN)/python -m pytest -n 2 --dist loadfile tests/interop
 
-# Pure logic and the release gate. `make test` runs these files too. Containers often forbid Python to keep bytecode, and
-# each process would then compile all tests again.
+# The part of `make test` that has one module at a time.
 .PHONY: test-fast
 test-fast: $(STAMP)
-	PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -n 2 --dist loadfile $$(cat tests/fast.txt)
+	$(PYTEST) $(IN_PARALLEL) --tier quick tests/unit
 
 # Random histories of a whole cluster, with virtual time (docs/simulation.md).
 .PHONY: simulate
 simulate: $(STAMP)
 	@$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED)) $(if $(RUNS),--runs $(RUNS)) \
-		$(if $(STORY),--story '$(STORY)') $(OPTIONS)
+		$(if $(TOPICS),--topics $(TOPICS)) $(if $(STORY),--story '$(STORY)') $(OPTIONS)
 
 # Removes each security check in turn, and fails if no test notices. MUTANTS picks source files or folders.
 .PHONY: mutants
@@ -92,23 +106,21 @@ FUZZ_TARGETS ?=
 fuzz: $(STAMP)
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(FUZZ_TARGETS)
 
-# Every bit of genuine evidence, one at a time; `make test` takes 2 000 of each type.
+# Every bit of genuine evidence, one at a time; CI takes 2 000 of each type.
 flips: $(STAMP)
 	KEYQUORUM_EVERY_BIT=1 $(BIN)/python -m pytest -n 2 tests/adversarial/evidence/test_bit_flips.py
 
-# The files with tests that take minutes: a kill at every write, mixed releases, real frameworks, 100 GiB of data.
-soak: $(STAMP)
-	scripts/system_packages.sh
-	KEYQUORUM_SOAK=1 $(BIN)/python -m pytest -n 2 $$(grep -rl --include='test_*.py' KEYQUORUM_SOAK tests)
+# The tests that take minutes, and all cases of sampled ones: a kill at every write, a lie at every call, mixed releases.
+soak: test-programs
+	$(PYTEST) $(IN_PARALLEL) --tier soak
 
 # 1,000 days of a cluster: restarts, renewals, and the loss of a custodian, the coordinator and an HSM.
-years: $(STAMP)
-	scripts/system_packages.sh
-	KEYQUORUM_YEARS=1 KEYQUORUM_EVENTS="$(EVENTS)" $(BIN)/python -m pytest -s tests/years
+years: test-programs
+	KEYQUORUM_EVENTS="$(EVENTS)" $(BIN)/python -m pytest -s --tier years tests/years
 
 # Every order of messages in two ceremonies, a repair and a change of the roster, on the real custodian code; minutes.
 explore: $(STAMP)
-	KEYQUORUM_EXPLORE=1 $(BIN)/python -m pytest tests/explore
+	$(PYTEST) -n 2 --dist loadfile --tier explore
 
 # The commands of docs/guides/setup/new-cluster.md, with a home, an environment and a network namespace for each party.
 .PHONY: rehearse-install
@@ -157,8 +169,8 @@ images: $(STAMP)
 
 # Runs a job in a cluster of these images, and builds them again to compare the bytes. It needs root, and takes minutes.
 test-images: images
-	KEYQUORUM_IMAGES=dist/images KEYQUORUM_IMAGE_OPTIONS="$(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)" \
-		$(BIN)/python -m pytest tests/deploy/test_images.py
+	KEYQUORUM_IMAGE_OPTIONS="$(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)" \
+		$(BIN)/python -m pytest --tier images tests/deploy/test_images.py
 
 clean:
 	rm -rf $(VENV) build dist bench-results
@@ -177,7 +189,7 @@ guest-demo: $(STAMP)
 
 guest-test: $(STAMP)
 	scripts/system_packages.sh qemu-system-x86_64:qemu-system-x86 socat:socat mksquashfs:squashfs-tools
-	KEYQUORUM_GUEST=1 $(BIN)/python -m pytest tests/guest
+	$(BIN)/python -m pytest --tier guest tests/guest
 
 # The units under systemd as process 1, the chart on a real kubelet, and the suite's jobs without namespaces
 # (docs/reference/platforms.md). It needs root.

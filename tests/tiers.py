@@ -8,6 +8,7 @@ Each case belongs to one tier:
 """
 
 import os
+import re
 from collections import defaultdict
 
 import pytest
@@ -50,6 +51,14 @@ def evenly_spaced(cases, number):
     return [cases[index] for index in sorted({last - last * step // steps for step in range(min(number, len(cases)))})]
 
 
+def has_quick_tests(file):
+    """By the file's text, because importing all slow modules takes long."""
+    text = file.read_text()
+    if re.search(rf"(?m)^pytestmark = \[?\s*pytest\.mark\.({'|'.join(('slow', *PARTS))})\b", text):
+        return "pytest.mark.quick" in text
+    return text.count("def test_") > text.count("@pytest.mark.slow")
+
+
 def _marked_tier(item):
     """A part's marker wins. Otherwise the marker that is closest to the test does."""
     names = [marker.name for marker in item.iter_markers()]
@@ -76,11 +85,19 @@ def tiers_of(items):
     return tiers
 
 
+def pytest_ignore_collect(collection_path, config):
+    is_module = collection_path.match("test_*.py")
+    if is_module and config.getoption("tier") == "quick" and not has_quick_tests(collection_path):
+        return True
+    return None
+
+
 def pytest_collection_modifyitems(config, items):
     tier = config.getoption("tier")
     wanted = {tier} if tier else set(CI_TIERS)
     tiers = tiers_of(items)
-    chosen = {item for item in items if tiers[item] in wanted or _part_with_all_cases(item) in wanted}
+    chosen = {item for item in items if tiers[item] in wanted}
+    chosen |= {item for item in items if tiers[item] in CI_TIERS and _part_with_all_cases(item) in wanted}
     config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
     items[:] = [item for item in items if item in chosen]
 

@@ -1,4 +1,4 @@
-"""``make mutants``: removes each security check in turn, and fails if no test notices (docs/adr/0047-mutants.md).
+"""``make mutants``: removes each security check, and fails unless a quick test notices (docs/adr/0047-mutants.md).
 
 - ``checks``: finds the checks in a module, and gives each a switch
 - ``process``: a process that runs the tests of one file, again and again

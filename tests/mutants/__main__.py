@@ -1,4 +1,4 @@
-"""Removes each security check in turn, and fails if no test notices. Results are kept in build/mutants.json."""
+"""Removes each security check in turn, and fails unless `make test` notices. Results are kept in build/mutants.json."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ import time
 from pathlib import Path
 
 from tests.mutants.checks import Check, Instrumenting, Switch
+from tests.mutants.process import FileProcess
 from tests.mutants.results import Results
 from tests.mutants.search import search
+from tests.tiers import has_quick_tests
 
 TARGETS = (
     # the gate
@@ -65,15 +67,12 @@ def _load_checks(switch: Switch) -> list[Check]:
     return sorted(finder.checks, key=lambda check: (check.path, check.line))
 
 
-def _test_files(results: Results) -> list[Path]:
-    """The search ends when it can. So the files in ``first.txt`` come first, then those that noticed a check before."""
-    first = Path(__file__).with_name("first.txt").read_text().split()
+def _test_files(results: Results, with_slow: bool) -> list[Path]:
+    """The search ends when it can. So the files that noticed a check before come first, and then the cheap folders."""
     useful = {each["file"] for each in results.noticed.values()}
-
-    def order(file: Path) -> tuple[int, bool]:
-        return first.index(file.name) if file.name in first else len(first), str(file) not in useful
-
-    return sorted((file for folder in _FOLDERS for file in sorted(Path(folder).rglob("test_*.py"))), key=order)
+    files = [file for folder in _FOLDERS for file in sorted(Path(folder).rglob("test_*.py"))]
+    files = [file for file in files if with_slow or str(file) in useful or has_quick_tests(file)]
+    return sorted(files, key=lambda file: str(file) not in useful)
 
 
 def main() -> int:
@@ -81,6 +80,7 @@ def main() -> int:
     parser.add_argument("sources", nargs="*", type=Path, help="only the checks in these files or folders")
     parser.add_argument("--match", default="", help="run only tests whose names match this regular expression")
     parser.add_argument("--tests", nargs="*", type=Path, help="search only these test files")
+    parser.add_argument("--slow", action="store_true", help="search the slow tests too, for one to mark as quick")
     arguments = parser.parse_args()
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     started, switch = time.monotonic(), Switch()
@@ -94,12 +94,13 @@ def main() -> int:
     wanted = [check for check in checks if not check.excuse]
     importlib.import_module("tests.support.custodian")  # most forks need it
 
-    for file in _test_files(results) if arguments.tests is None else arguments.tests:
+    for file in _test_files(results, arguments.slow) if arguments.tests is None else arguments.tests:
         left = sum(not results.is_noticed(check) for check in wanted)
         # A file that noticed a check is always looked at, because it may have lost that test.
         if left or any(each["file"] == str(file) for each in results.noticed.values()):
             print(f"{time.monotonic() - started:5.0f} s, {left:3} checks left: {file}", flush=True)
-            for test in search(file, wanted, switch, results, arguments.match):
+            process = FileProcess(file, switch, with_slow=arguments.slow)
+            for test in search(file, wanted, process, results, arguments.match):
                 print(f"    not used, because it fails with all checks in place: {test}")
 
     surviving = [check for check in wanted if not results.is_noticed(check)]

@@ -8,7 +8,8 @@ A check is one of these:
 - a statement that calls ``require…``, ``check…``, ``verify…`` or ``open…``, and does not use the result
 - a call with another name, or an ``if`` that raises nothing, whose first line ends with ``# check``
 
-A comment ``# Redundant: REASON`` directly above a statement excuses its checks.
+A comment ``# Redundant: REASON`` directly above a statement excuses its checks. ``# Redundant (CODE): REASON``
+excuses only those that contain this code.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from itertools import pairwise
 from pathlib import Path
 
 _CHECKING_CALL = re.compile(r"_?(require|check|verify|open)(_.*)?")
+_EXCUSE = re.compile(r"# Redundant(?: \((?P<code>.+?)\))?: (?P<reason>.+)")
 _SWITCH = "__switch__"
 
 
@@ -171,17 +173,17 @@ class _Rewriter(ast.NodeTransformer):
         name = f"{self._path.stem}.{'.'.join(self._scope)}:{digest(text)}"
         self._seen[name] += 1
         name += f"-{self._seen[name]}"
-        self.checks.append(Check(name, self._version, self._path, statement.lineno, text, self._excuse(statement)))
+        excuse = self._excuse(statement, text)
+        self.checks.append(Check(name, self._version, self._path, statement.lineno, text, excuse))
         function = ast.Attribute(ast.Name(_SWITCH, ast.Load()), method, ast.Load())
         return ast.copy_location(ast.Call(function, [ast.Constant(name), *more], []), statement)
 
-    def _excuse(self, statement: ast.stmt) -> str:
+    def _excuse(self, statement: ast.stmt, check: str) -> str:
         for line in reversed(self._lines[: statement.lineno - 1]):
             if not line.lstrip().startswith("#"):
                 break
-            _, marked, reason = line.partition("# Redundant: ")
-            if marked:
-                return reason
+            if (excuse := _EXCUSE.search(line)) and (excuse["code"] or "") in check:
+                return excuse["reason"]
         return ""
 
 

@@ -37,7 +37,8 @@ class Outcome:
 class FileProcess:
     """Starts when it is needed, and again after :meth:`stop`. Tests are named ``NAME@DIGEST-OF-THEIR-CODE``."""
 
-    def __init__(self, file: Path, switch: Switch) -> None:
+    def __init__(self, file: Path, switch: Switch, *, with_slow: bool = True) -> None:
+        self.with_slow = with_slow
         self._file = file
         self._switch = switch
         self._running: contextlib.ExitStack | None = None
@@ -98,6 +99,7 @@ class FileProcess:
         os.dup2(nowhere, 1)
         os.dup2(nowhere, 2)
         options = ["--tb=no", "--assert=plain", "-p", "no:cacheprovider", f"--basetemp={folder}/t"]
+        options += [] if self.with_slow else ["--tier=quick"]
         pytest.main([*options, str(self._file)], plugins=[_OnRequest(pipe, self._switch)])
 
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.mutants.checks import Check, Switch, digest
+from tests.mutants.checks import Check, digest
 from tests.mutants.process import FileProcess
 from tests.mutants.results import Results
 
@@ -20,7 +20,7 @@ _FIRST_RUN_SECONDS = 400
 def list_tests(file: Path, process: FileProcess, results: Results) -> dict:
     """The file's entry in the results, with the tests that it has now."""
     entry = results.files.setdefault(str(file), {"digest": "", "tests": [], "runs": {}})
-    present = digest(file.read_text())
+    present = digest(f"{process.with_slow} {file.read_text()}")
     if entry["digest"] != present:
         tests = process.tests()
         runs = {test: run for test, run in entry["runs"].items() if test in tests}
@@ -28,12 +28,11 @@ def list_tests(file: Path, process: FileProcess, results: Results) -> dict:
     return entry
 
 
-def search(file: Path, checks: Sequence[Check], switch: Switch, results: Results, match: str) -> list[str]:
+def search(file: Path, checks: Sequence[Check], process: FileProcess, results: Results, match: str) -> list[str]:
     """Add to ``results`` which of ``checks`` the file notices, with its tests whose names ``match``.
 
     Returns the tests that fail with all checks in place.
     """
-    process = FileProcess(file, switch)
     try:
         entry = list_tests(file, process, results)
         if all(results.is_noticed(check) for check in checks):

@@ -127,7 +127,7 @@ class DevelopmentChip:
         endorsements = (_der(files, "vek.pem"), _der(files, "ask.pem"), _der(files, "ark.pem"))
         key = _private_key(files, "vek-key.pem")
         endorsement = verify_endorsements(endorsements, [_fingerprint(endorsements[2])])
-        # Redundant: only the type test is. A key of another type never equals the certificate's.
+        # Redundant (isinstance): a key of another type never equals the certificate's.
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != endorsement.public_key:
             raise _unreadable("vek-key.pem", "the key of vek.pem")
         chip_id = endorsement.hardware_id.ljust(CHIP_ID_BYTES, b"\0")

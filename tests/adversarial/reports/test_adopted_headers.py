@@ -166,6 +166,7 @@ async def test_a_push_of_a_colleagues_file_warns_of_another_header(owners, tmp_p
 
 async def test_a_push_does_not_sign_a_givers_header_of_own_data(owners, tmp_path, monkeypatch):
     monkeypatch.setattr(DataStoreService, "_may_still_store", AsyncMock(return_value=True))  # a hostile coordinator
+    monkeypatch.setattr("keyquorum_coordinator.jobs.revocations.Withdrawals.check_signer", AsyncMock())
     monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     scene, old = owners.scene, owners.new("alice")
     async with connect(scene) as alice:

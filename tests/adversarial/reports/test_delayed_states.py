@@ -21,15 +21,20 @@ from tests.support.scenes.transitions import FIVE
 
 
 @pytest.fixture(params=["three", "five"])
-async def scene(request, tmp_path, monkeypatch):
+async def older(request, tmp_path, monkeypatch):
     without_repairs(monkeypatch)
     how = (FIVE, {"at_least": 3}) if request.param == "five" else ()
     async with open_scene(build_committee(tmp_path / "custodians", *how), tmp_path / "coordinator") as scene:
         await scene.generate()
         async with connect(scene) as client:
             (await client.data_key("key-1", **ABOUT)).close()
-        await next_roster(scene, oldest_release=RELEASE)
         yield scene
+
+
+@pytest.fixture
+async def scene(older):
+    await next_roster(older, oldest_release=RELEASE)
+    return older
 
 
 @pytest.mark.sampled(1)

@@ -45,6 +45,7 @@ MAIN = b"import time; time.sleep(600)"
 def short_leases(monkeypatch):
     plan, policy = Committee.plan, KeyPolicy(lease_seconds=LEASE, reattest_seconds=AGAIN)
     monkeypatch.setattr(Committee, "plan", lambda *a, **k: plan(*a, **{"policy": policy, **k}))
+    monkeypatch.setattr("tests.support.keys.live_cluster.KEY_POLICY", policy)
 
 
 async def test_two_of_five_renew_no_lease_on_data_of_the_present_epoch(scene, tmp_path, monkeypatch):

@@ -18,6 +18,7 @@ from keyquorum.cli.ui.cluster import view
 from keyquorum.cluster.keys import fetch_epochs
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.config import load_config
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators import roster as rosters
 from keyquorum_core.operators.roster import RELEASE
@@ -28,8 +29,9 @@ from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene
 from tests.support.scenes.coordinator import Running, write_roster
 
 ABOUT = {"classification": "internal"}
+# A module's fixture can set these two. No other patch may change how the cluster is built, because tests share it.
 FURTHER_OWNERS = ()
-"""The owners besides alice. A module's fixture can set this."""
+KEY_POLICY = KeyPolicy()
 
 
 async def next_roster(scene, **changes):
@@ -75,14 +77,14 @@ def connect(scene):
     return keyquorum.aio.connect(own, passphrase=PASSPHRASE)
 
 
-async def _build(folder, oldest_release, owners):
+async def _build(folder, oldest_release, owners, policy):
     committee = build_committee(folder / "custodians")
     for owner in owners:
         save_keys(committee.folder, owner, "owner")
         for name in committee.ids:
             add_owner(committee.directory(name) / "owners", (committee.folder / f"{owner}.pub.json").read_bytes())
     async with open_scene(committee, folder / "coordinator") as scene:
-        await scene.generate()
+        await scene.generate(policy=policy)
         async with connect(scene) as client:  # an upgrade keeps only the policies that nodes have used
             (await client.data_key("key-1", **ABOUT)).close()
         if oldest_release:
@@ -100,9 +102,10 @@ def without_repairs(monkeypatch):
 @asynccontextmanager
 async def _from_snapshot(folder, monkeypatch, oldest_release):
     without_repairs(monkeypatch)
-    saved = snapshot(_build, oldest_release, FURTHER_OWNERS)
+    settings = oldest_release, FURTHER_OWNERS, KEY_POLICY
+    saved = snapshot(_build, *settings)
     if not saved.is_built:
-        saved.value = await _build(saved.folder, oldest_release, FURTHER_OWNERS)
+        saved.value = await _build(saved.folder, *settings)
     saved.copy_to(folder)
     scene = CeremonyScene(saved.value.at(folder / "custodians"), folder / "coordinator")
     await _start_again(scene, load_config(scene.folder))

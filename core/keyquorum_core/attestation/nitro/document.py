@@ -109,7 +109,7 @@ def parse_document(data: bytes) -> Document:
     if not isinstance(cose, list) or len(cose) != 4:
         raise _malformed("it is not a COSE_Sign1 structure", "an array of four items", type(cose).__name__)
     protected, unprotected, payload, signature = cose
-    # Redundant: only the type test is. No other CBOR value equals these bytes.
+    # Redundant (isinstance): no other CBOR value equals these bytes.
     if protected != _PROTECTED_ES384 or not isinstance(protected, bytes):
         raise _malformed("wrong protected header", "{1: -35}, which is ES384", "another header")
     if not isinstance(unprotected, dict) or unprotected:
@@ -152,7 +152,7 @@ def _pcrs(value: Value) -> Mapping[int, bytes]:
         raise _malformed("wrong pcrs", "a map", type(value).__name__)
     pcrs: dict[int, bytes] = {}
     for index, digest in value.items():
-        # Redundant: only the type test is. No text or bytes are in the range.
+        # Redundant (isinstance): no text or bytes are in the range.
         if not isinstance(index, int) or index not in _PCR_INDEXES:
             raise _malformed("wrong pcrs", "indexes 0 … 31", ascii(index)[:40])
         pcrs[index] = _bytes(digest, f"PCR{index}", PCR_BYTES, PCR_BYTES)

@@ -381,7 +381,7 @@ def _elements(data: bytes) -> Iterator[tuple[int, bytes, bytes]]:
             size, position = int.from_bytes(data[position : position + count], "big"), position + count
             if count not in (1, 2) or size < 0x80 or (count == 2 and size < 0x100):
                 raise _no_fwid("DER", "a length that is not DER")
-        # Redundant: only the test of `head` is. After a short head, `position` is already beyond the data.
+        # Redundant (len(head)): after a short head, `position` is already beyond the data.
         if len(head) < 2 or position + size > len(data):
             raise _no_fwid("DER", "data that is cut off")
         yield head[0], data[position : position + size], data[start : position + size]

@@ -139,7 +139,7 @@ def parse_report(data: bytes) -> Report:
         raise _malformed("invalid guest policy", "bit 17 one and bits 26 … 63 zero", f"{policy:#x}")
     if platform_info >> _PLATFORM_INFO_RESERVED_FROM:
         raise _malformed("invalid platform info", "bits 8 … 63 zero", f"{platform_info:#x}")
-    # Redundant: only the first test is. With a bit from 5 on, `flags >> 2` is at least 8, which names no key.
+    # Redundant (flags >> 5): with a bit from 5 on, `flags >> 2` is at least 8, which names no key.
     if flags >> 5 or flags >> 2 not in _SIGNED_BY:
         raise _malformed("invalid key flags", "bits 5 … 31 zero and signing key 0, 1 or 7", f"{flags:#x}")
     reserved = {
