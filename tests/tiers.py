@@ -5,6 +5,8 @@ Each case belongs to one tier:
 - ``quick`` (``make test``): a test without a marker, or with ``quick`` in a slow module
 - ``slow`` (``make test-all``): a test with ``slow``
 - a part of ``make test-release``: a test with that part's marker, or a case that ``sampled`` leaves out
+
+The tool for mutants imports this module before pytest does, so: PYTEST_DONT_REWRITE
 """
 
 import os
