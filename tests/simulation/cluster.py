@@ -168,18 +168,17 @@ class Cluster:
 
     # -- docs/guides/coordinator/ledger.md
 
-    def back_up_coordinator(self):
+    def back_up_coordinator(self, number):
         for name in _DATABASES:
-            Path(f"{name}.backup").unlink(missing_ok=True)
             with closing(sqlite3.connect(Path(COORDINATOR, name))) as database:
-                database.execute("VACUUM INTO ?", [f"{name}.backup"])
+                database.execute("VACUUM INTO ?", [f"{name}.backup-{number}"])
 
-    def restore_coordinator(self):
+    def restore_coordinator(self, number):
         self.kill(COORDINATOR)
         for name in _DATABASES:
             for file in Path(COORDINATOR).glob(f"{name}*"):
                 file.unlink()
-            Path(shutil.copy(f"{name}.backup", Path(COORDINATOR, name))).chmod(0o600)
+            Path(shutil.copy(f"{name}.backup-{number}", Path(COORDINATOR, name))).chmod(0o600)
         self.start(COORDINATOR)
 
     # -- docs/guides/custodian/restore.md, and docs/guides/incidents/custodian-loss.md

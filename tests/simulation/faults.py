@@ -87,19 +87,21 @@ def custodian_lies(history):
 
 @step("restores")
 def back_up_coordinator(history):
-    history.cluster.back_up_coordinator()
-    history.backed_up_at = clock.now
+    history.cluster.back_up_coordinator(len(history.backed_up_at))
+    history.backed_up_at.append(clock.now)
 
 
-@step("restores", 0.7)
-def restore_coordinator(history):
-    if history.backed_up_at is None:
+@step("restores", 0.7, age=("0", "0", "1", "2", "4"))
+def restore_coordinator(history, age):
+    """``age`` is the number of newer backups that are not used."""
+    if not history.backed_up_at:
         return
+    number = max(len(history.backed_up_at) - 1 - int(age), 0)
     heal(history)  # an old backup is safe only if the custodians answer
     _harm(history, "restored", COORDINATOR)
-    history.cluster.restore_coordinator()
+    history.cluster.restore_coordinator(number)
     for thing in history.model.all(Thing):
-        thing.is_rolled_back |= thing.changed_at > history.backed_up_at
+        thing.is_rolled_back |= thing.changed_at > history.backed_up_at[number]
 
 
 @step("losses", 0.4)

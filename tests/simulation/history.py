@@ -55,7 +55,7 @@ class History:
         self.faults = set()
         """Pairs of fault and machine, since the cluster was last healed."""
         self.all_faults = set()
-        self.backed_up_at = None
+        self.backed_up_at = []
         self.backups = {}
         """For each custodian with a backup, the newest epoch of each key in it."""
         self.declared_payroll = YES

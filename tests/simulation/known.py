@@ -48,9 +48,9 @@ def _idle_client(violation, history):
 
 
 FAILURES = {
-    "lost-push": Known("2-of-3; back_up_coordinator; push alice k0 d1; restore_coordinator", _lost_with_the_database),
+    "lost-push": Known("2-of-3; back_up_coordinator; push alice k0 d1; restore_coordinator 0", _lost_with_the_database),
     "cancelled-job-runs": Known(
-        "2-of-3; submit alice k0 later j1; back_up_coordinator; cancel j1; restore_coordinator", _cancelled_job_runs
+        "2-of-3; submit alice k0 later j1; back_up_coordinator; cancel j1; restore_coordinator 0", _cancelled_job_runs
     ),
     "deadlock": Known("2-of-3; back_up_custodians; lose_quorum", _deadlock, ends_story=True),
     "coordinator-clock": Known(
