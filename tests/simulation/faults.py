@@ -158,6 +158,7 @@ def heal(history):
             raise ViolationError(Invariant.RECOVERS, f"{', '.join(lost)} did not come back: {outcome.error}")
         history.backups = dict.fromkeys(history.backups)  # the keys have new epochs
     _wait_until_serving(history)
+    history.wait_for_header_copies()
     history.faults.clear()
 
 

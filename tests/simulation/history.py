@@ -14,7 +14,7 @@ from tests.simulation.lying_custodian import LyingCustodian
 from tests.simulation.model import NO, YES, Invariant, ViolationError
 from tests.simulation.programs import PASSPHRASE
 from tests.simulation.shares import Shares
-from tests.simulation.stories import PREFIXES, STEPS
+from tests.simulation.stories import COORDINATOR, PREFIXES, STEPS
 
 _PATIENCE = 8
 """During faults, a person interrupts an operation after so many seconds."""
@@ -117,6 +117,11 @@ class History:
         del os.environ["KEYQUORUM_FOR"]
         self.last_client = session.client
         return outcome
+
+    def wait_for_header_copies(self):
+        """A restored coordinator finds the rewraps that it has lost up to five seconds after a start or an erasure."""
+        if ("restored", COORDINATOR) in self.all_faults:
+            clock.run(6)
 
     def disconnect(self):
         for session in self._sessions.values():

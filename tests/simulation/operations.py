@@ -101,6 +101,7 @@ def erase(history, key):
         approve = history.cluster.approve
         outcome = history.call(OPERATOR, lambda client: client.key_destroy(key.name, epoch), meanwhile=approve)
         key.erased[epoch] = after(NO, YES, outcome.ok)
+        history.wait_for_header_copies()
 
 
 # -- small secrets
