@@ -48,9 +48,10 @@ def pytest_configure(config):
 
 def evenly_spaced(cases, number):
     """So many of the cases. They include the last one, which often goes furthest."""
+    number = min(number, len(cases))
     last = len(cases) - 1
     steps = max(number - 1, 1)
-    return [cases[index] for index in sorted({last - last * step // steps for step in range(min(number, len(cases)))})]
+    return [cases[last - last * step // steps] for step in reversed(range(number))]
 
 
 def has_quick_tests(file):
