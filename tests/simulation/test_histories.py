@@ -10,6 +10,7 @@ import pytest
 from tests.simulation.known import FAILURES
 from tests.simulation.stories import shorten
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 
 
@@ -47,9 +48,16 @@ def test_a_seed_repeats_every_message(simulate):
     assert first == again != other
 
 
-@pytest.mark.parametrize("seed", ["0", "1"])
-def test_a_random_history_keeps_the_invariants(simulate, seed):
-    assert re.search(r"\d\d+ shares, 0 failures", simulate("--seed", seed, "--runs", "1", "--steps", "50"))
+@pytest.mark.parametrize(("seed", "topics"), [("1", ""), ("2", ""), ("3000", "keys,restores")])
+def test_a_random_history_keeps_the_invariants(simulate, seed, topics):
+    assert re.search(r"\d\d+ shares, 0 failures", simulate("--seed", seed, "--runs", "1", "--topics", topics))
+
+
+def test_lies_reach_their_victims(simulate, tmp_path):
+    story = "2-of-3; lie other_cluster 1; show_key k0; custodian_lies; rotate k0; push bob k0 d1"
+    told = simulate("--story", story, "--outputs", tmp_path / "outputs")
+    assert re.search(r"show_key k0 -> [A-Z_]+: ", told)
+    assert "the lie: /keyquorum.v1." in (tmp_path / "outputs").read_text()
 
 
 @pytest.mark.parametrize("name", FAILURES)
@@ -59,5 +67,6 @@ def test_a_known_failure_is_still_found(simulate, name):
     assert f"`{name}`" in (ROOT / "docs/simulation.md").read_text()
 
 
+@pytest.mark.quick
 def test_a_story_keeps_only_the_steps_that_its_failure_needs():
     assert shorten(list(range(40)), lambda steps: {3, 17, 39} <= set(steps)) == [3, 17, 39]
