@@ -2,9 +2,12 @@
 
 import re
 
+import pytest
 import yaml
 
 from tests.support.outside.deployment import DEPLOY, ROOT, tool
+
+pytestmark = pytest.mark.slow
 
 FILE = DEPLOY / "monitoring" / "alerts.yaml"
 RULES = [rule for group in yaml.safe_load(FILE.read_text())["groups"] for rule in group["rules"]]

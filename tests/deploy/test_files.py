@@ -17,6 +17,8 @@ from keyquorum.gateway.config import parse_config
 from keyquorum_gpu_worker.network.settings import ADDRESS_VARIABLE, NetworkSettings
 from tests.support.outside.deployment import DEPLOY, tool
 
+pytestmark = pytest.mark.slow
+
 SERVICES = "coordinator", "custodian", "worker"
 CHART = DEPLOY / "helm" / "keyquorum"
 COMPOSE = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").read_text())

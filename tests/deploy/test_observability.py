@@ -27,6 +27,8 @@ from keyquorum_runtime.outlook.calendar import NOTICE_DAYS
 from tests.support.cluster import KEY, Running, deciding, eventually, lay_out, operator_of
 from tests.support.outside.deployment import DEPLOY, THREE, collecting, facts, tool, write_job
 
+pytestmark = pytest.mark.slow
+
 SECRET = "a secret of the owner 4711"
 ALERTS = DEPLOY / "monitoring" / "alerts.yaml"
 RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]

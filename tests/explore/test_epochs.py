@@ -16,6 +16,8 @@ from tests.explore.epochs.custodian import Custodians
 from tests.explore.epochs.defences import DEFENCES
 from tests.explore.epochs.search import GOES_BACK, LIMITS, LOST, NOT_IMPORTED, SPLIT, Broken, Search
 
+pytestmark = pytest.mark.slow
+
 THREE, FIVE = "2 of 3", "3 of 5"
 OLDER, LOSS = "rotate|rotate-0.1", "reset|restore|new"
 QUICK = [
@@ -62,7 +64,7 @@ def unchanged():
         yield found
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize(
     ("rule", "story"), [*QUICK, *(pytest.param(*each, marks=pytest.mark.explore) for each in DEEP)]
 )
@@ -70,6 +72,7 @@ def test_no_story_breaks_a_promise(unchanged, rule, story):
     print(unchanged[rule].run(story), "states")
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(3, part="explore")
 @pytest.mark.parametrize("name", DEFENCES)
 def test_without_a_defence_the_search_finds_an_attack(unchanged, monkeypatch, name):
@@ -81,7 +84,7 @@ def test_without_a_defence_the_search_finds_an_attack(unchanged, monkeypatch, na
     print(found.value)
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize("limit", LIMITS)
 def test_each_exception_is_needed_and_is_a_stated_limit(unchanged, limit):
     assert f"- **{limit}" in (Path(__file__).parents[2] / "docs/reference/limits.md").read_text()

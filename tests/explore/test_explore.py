@@ -31,6 +31,8 @@ from tests.support.ceremonies import Make, Rebuild
 from tests.support.custodian import new_roster
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 HOURLY = KeyPolicy(rotate_after_seconds=3600, retain_seconds=600)
 CORRUPT = "is-1"
 

@@ -17,6 +17,8 @@ from tests.explore.kept.custodian import stand_in
 from tests.explore.kept.families import FAMILIES
 from tests.explore.kept.search import Broken, Search
 
+pytestmark = pytest.mark.slow
+
 DEEP = ["sign, sign, continue, sign|offer", "sign, continue, sign|offer, continue"]
 
 
@@ -27,7 +29,7 @@ def families():
         yield {name: make() for name, make in FAMILIES.items()}
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize("family", FAMILIES)
 def test_no_story_breaks_a_promise(families, family):
     search = Search(families[family])
@@ -36,6 +38,7 @@ def test_no_story_breaks_a_promise(families, family):
     assert search.valid == set(families[family].acts)
 
 
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize("before", ["", "push, ", "a custodian's list, "])
 def test_only_marks_outlast_a_push_of_the_older_digest(families, before):
     Search(families["unlisted_grants"]).run(f"{before}push another, continue, push")
@@ -68,7 +71,7 @@ def test_no_order_of_notices_erases_an_epoch_that_its_owner_keeps(families):
     assert notices.search()
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize(
     ("promise", "edit"),
     [

@@ -113,11 +113,13 @@ def test_without_a_defence_the_search_finds_an_attack(promise, defence, cluster,
     print(found.value)
 
 
+@pytest.mark.slow
 def test_every_defence_and_every_promise_has_an_attack():
     assert {defence for _, defence, _, _ in ATTACKS} == set(Defence)
     assert {promise for promise, _, _, _ in ATTACKS} == set(Promise)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cluster", "story"),
     [(THREE, STORIES["continuation"]), (WITNESSED, ONE_LEAF), (FIVE, ONE_LEAF)],

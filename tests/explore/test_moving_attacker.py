@@ -83,6 +83,7 @@ def _cases():
                 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chains", list(_cases()))
 def test_no_custodian_of_a_decided_roster_stays_in_a_fork(chains):
     rules = Rules(waits_for_absent=True)

@@ -25,6 +25,8 @@ from tests.support.scenes import restoring
 from tests.support.scenes.changes import show
 from tests.support.scenes.transitions import DAY, approve, asked, enter_offers, next_roster, vouch
 
+pytestmark = pytest.mark.slow
+
 
 def cases(quick, deep):
     return [*quick, *(pytest.param(each, marks=pytest.mark.explore) for each in deep if each not in quick)]
@@ -69,7 +71,7 @@ DEFENCES = {
 }
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize("defence", DEFENCES)
 def test_without_a_defence_the_search_finds_an_attack(monkeypatch, defence):
     stand_in(monkeypatch)

@@ -22,6 +22,8 @@ def _stand_ins(monkeypatch):
     stand_in(monkeypatch)
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_story_breaks_a_promise(kind):
     assert search(kind, range(30))["inherited rights ended"]
@@ -35,6 +37,7 @@ def test_no_longer_story_breaks_a_promise(kind, first):
     search(kind, range(first, first + 100), length=30)
 
 
+@pytest.mark.slow
 async def test_an_heir_creates_a_service_before_it_updates_a_disputed_one():
     # The name passes to bob, who creates the service, and then to carol. She revokes it only under her own identity.
     inherited = [("transfer", 13), ("create", 0), ("transfer", 19), ("withdraw", 4)]
@@ -53,6 +56,8 @@ async def test_an_heir_creates_a_service_before_it_updates_a_disputed_one():
     assert [each.counts for each in story.rights] == [False, True]
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize(
     ("succession", "sealer"), [("a new key", "giver"), ("another owner", "giver"), ("another owner", "bob")]
 )

@@ -16,6 +16,8 @@ from tests.explore.rosters.chains import Link, first_roster
 from tests.explore.rosters.forks import Attack, Harm, attacks
 from tests.explore.rosters.recovery import has_missed_its_voters, stuck, with_newest
 
+pytestmark = pytest.mark.slow
+
 OLDER_THREE, OLDER_WITNESSED = first_roster(2, 3, by_ledger=False), first_roster(2, 3, 1, by_ledger=False)
 OLDER_FIVE = first_roster(3, 5, by_ledger=False)
 FIRST = [THREE, WITNESSED, FIVE, first_roster(3, 5, 1), first_roster(2, 3, 3), OLDER_THREE, OLDER_WITNESSED, OLDER_FIVE]
@@ -86,7 +88,7 @@ def _cases():
                 )
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize("chains", list(_cases()))
 def test_no_chain_of_rosters_gives_two_histories(rules, chains):
     if found := first_attack(rules, chains()):

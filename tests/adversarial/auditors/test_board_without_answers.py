@@ -11,6 +11,7 @@ from keyquorum_runtime.joining.board import BoardClient
 from tests.support.boards.new_addresses import scene
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 class Mute(grpc.GenericRpcHandler):

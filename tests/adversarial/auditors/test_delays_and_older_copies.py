@@ -8,6 +8,8 @@ import sys
 import time
 from pathlib import Path
 
+import pytest
+
 from keyquorum.admin.audit.watch import Monitor, Watching
 from keyquorum.admin.audit.watch_state import WatchState
 from keyquorum.cli import run
@@ -63,6 +65,7 @@ async def test_a_release_after_the_start_is_reported_although_the_first_round_is
     assert [each.kind for each in events if each.alarm] == ["release"]
 
 
+@pytest.mark.slow
 def test_a_slow_board_does_not_keep_a_monitor_from_reading(founded, tmp_path):
     founded.join("owner", "alice")
     count = itertools.count()

@@ -23,6 +23,7 @@ from tests.support.processes.console import browsing, check_looks, console_of, n
 from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
 
 __all__ = ["scene", "upgraded_cluster", "world"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_restored_custodian_tells_its_admin_no_text_of_the_coordinator(world):

@@ -22,8 +22,10 @@ from tests.support.rights.services import folder
 from tests.support.rights.stored_data import announced, seal
 
 __all__ = ["announced", "folder", "older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("state", ["retired", "destroyed"])
 async def test_a_held_push_notices_the_end_of_its_epoch(scene, tmp_path, monkeypatch, caplog, announced, state):
     honest = Store.get
@@ -55,6 +57,7 @@ async def deny_erasure(older, claimed):
     await older.running.server.database.write(lambda session: session.execute(lie))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("claimed", ["retired", "active"])
 async def test_an_erasure_from_before_the_upgrade_cannot_be_denied(older, tmp_path, announced, claimed):
     async with connect(older) as client:
@@ -68,6 +71,7 @@ async def test_an_erasure_from_before_the_upgrade_cannot_be_denied(older, tmp_pa
     assert not announced
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("envelope", ["stranger", "padded"])
 async def test_a_spoiled_envelope_in_the_ledger_hides_no_roster(older, monkeypatch, envelope):
     restore, honest = backed_up(older), Changes.append

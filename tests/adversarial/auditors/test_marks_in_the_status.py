@@ -14,6 +14,7 @@ from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def invent(answer):

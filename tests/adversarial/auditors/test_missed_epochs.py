@@ -17,8 +17,10 @@ from tests.support.restores.data import _destroy, backed_up
 from tests.support.rights.stored_data import seal
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_retired", [False, True])
 async def test_a_push_warns_of_a_retired_epoch(scene, tmp_path, caplog, is_retired):
     await rotate(scene)

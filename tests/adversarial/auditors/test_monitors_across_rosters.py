@@ -16,6 +16,7 @@ from tests.support.scenes.transitions import DAY, serving, vouch
 from tests.support.two_faced import TwoFaced
 
 __all__ = ["five", "older_five"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -17,8 +17,10 @@ from tests.support.restores.data import _destroy
 from tests.support.rights.stored_data import announced, seal
 
 __all__ = ["announced", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("state", ["destroyed", "hidden"])
 async def test_a_repair_does_not_send_the_old_header(scene, tmp_path, announced, state):
     await rotate(scene)
@@ -35,6 +37,7 @@ async def test_a_repair_does_not_send_the_old_header(scene, tmp_path, announced,
     assert set(announced) == {3}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_newest", [False, True])
 async def test_one_custodian_cannot_deny_the_erasure(scene, tmp_path, monkeypatch, announced, is_newest):
     honest = ledger_copies.state

@@ -24,6 +24,7 @@ from tests.support.rights.services import owners
 from tests.support.rights.stored_data import seal
 
 __all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 async def inherit(owners, alice, folder, *, is_false):
@@ -48,6 +49,7 @@ def fresh_transfers(monkeypatch):
     monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("state", ["destroyed", "hidden"])
 async def test_an_heir_signs_no_header_from_the_coordinator(owners, tmp_path, monkeypatch, state):
     scene, signed, honest = owners.scene, [], DataSetHeader.signed_by
@@ -72,6 +74,7 @@ async def test_an_heir_repairs_what_a_retired_identity_has_rewrapped(owners, tmp
         assert all(kept(owners.scene, 3))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("pusher", ["owner", "member"])
 async def test_a_team_repairs_what_a_member_has_rewrapped(scene, tmp_path, pusher):
     await rotate(scene)

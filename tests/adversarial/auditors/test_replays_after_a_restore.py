@@ -13,6 +13,7 @@ from tests.support.restores.data import backed_up, next_list
 from tests.support.rights.services import TERMS, folder
 
 __all__ = ["folder", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 async def test_a_lifted_revocation_does_not_come_back(scene):
@@ -54,6 +55,7 @@ async def test_a_void_list_that_is_stored_already_blocks_no_revocation(scene):
         assert (await client.revoke(await next_list(scene, client, "d" * 64))).is_confirmed
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("right", ["grant", "service"])
 async def test_an_owners_old_change_ends_no_later_right(scene, folder, tmp_path, monkeypatch, right):
     seen, enter, restore = [], ChangesService._enter, backed_up(scene)

@@ -17,6 +17,7 @@ from tests.support.keys.live_cluster import connect, fails, scene, upgraded_clus
 from tests.support.restores.data import backed_up, next_list
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def hang(*_, **__):
@@ -38,6 +39,7 @@ async def restored(scene, monkeypatch):
     return SimpleNamespace(old=old, lift=lift, new=new, withdrawals=server.withdrawals, links=server.fanout.links)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("call", ["State", "Read"])
 async def test_a_hanging_custodian_delays_no_revocation(restored, monkeypatch, call):
     stubs = {link.id: link.ledger_copies for link in restored.links.values()}

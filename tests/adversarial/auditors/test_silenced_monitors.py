@@ -63,6 +63,7 @@ async def alarms(at, files, seconds, max_age=3600):
     return {str(each.kind) for each in events if each.alarm}
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("by", "expected"), [((), "release"), ((AHEAD,), "stalled")], ids=["alone", "with a liar"])
 async def test_an_endless_log_does_not_silence_the_monitor(tmp_path, by, expected):
@@ -78,6 +79,7 @@ async def test_an_endless_log_does_not_silence_the_monitor(tmp_path, by, expecte
     assert expected in await alarms(at, files, 6, max_age=3)
 
 
+@pytest.mark.slow
 async def test_a_new_monitor_that_never_reads_the_log_raises_an_alarm(tmp_path):
     assert await alarms(desk(tmp_path, EARLIER), {}, 3, max_age=1) == {"stalled"}
 

@@ -5,6 +5,8 @@ import time
 from dataclasses import replace
 from unittest.mock import AsyncMock
 
+import pytest
+
 from keyquorum.cli import run
 from keyquorum.cluster.ledger.export import export
 from keyquorum.cluster.ledger.http import HttpSource
@@ -23,6 +25,7 @@ from tests.support.scenes.transitions import DAY, FIVE, Clock
 from tests.support.two_faced import TwoFaced
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_new_witness_proves_no_fork(tmp_path, capsys):

@@ -1,10 +1,13 @@
 """The coordinator drops what a custodian has signed, and speaks in its name."""
 
+import pytest
+
 from keyquorum.admin.inbox.completion import _asked_admins
 from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_an_unsigned_description_is_not_shown_as_the_custodians_word(scene, monkeypatch):

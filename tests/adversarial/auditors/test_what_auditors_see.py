@@ -4,6 +4,7 @@ import io
 from contextlib import closing
 from unittest.mock import AsyncMock, Mock
 
+import pytest
 from rich.console import Console
 
 from keyquorum.admin.audit.facts import Facts
@@ -23,12 +24,14 @@ from tests.support.keys.live_cluster import connect, next_roster, scene, upgrade
 from tests.support.logs.vectors import Ledger
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 ROSTER = sign_roster(FIRST, [identity("ann")])
 OF_ALICE = {"owner": "alice", "identity": ALICE}
 NAMED = owned(owners.DataSetValue(**OF_ALICE, name="cohort", digest=DATA))
 
 
+@pytest.mark.quick
 def test_a_revocation_counts_with_every_version_of_unicode():
     entry = {"target": "owner", "subject": ALICE.fingerprint, "reason": "stolen \U0001fae8 \u0378", "at": NOW}
     ledger, contents = Ledger(), (ROSTER, change("revocations", {"revoked": [entry], "lifted": []}, "ann"), NAMED)

@@ -21,6 +21,7 @@ from tests.support.scenes.transitions import next_roster
 from tests.support.vendor import inventory_json, reference_json
 
 __all__ = ["cluster", "committee"]
+pytestmark = pytest.mark.slow
 
 
 def test_no_date_is_promised_for_a_custodian_with_its_own_policy_signers(cluster):

@@ -17,6 +17,7 @@ from tests.support.keys.invented_epochs import agents_config
 from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
 __all__ = ["impatient", "scene", "scratch", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -18,6 +18,7 @@ __all__ = ["scene", "upgraded_cluster"]
 LIE = refused(Reason.REVOKED, "revocation")
 
 
+@pytest.mark.slow
 async def test_a_job_outlasts_a_custodian_that_lacks_its_epoch(scene, tmp_path, monkeypatch):
     liar, behind, current = scene.committee.ids
     folder, refusing = scene.committee.directory(behind), {liar}
@@ -50,6 +51,7 @@ async def test_a_job_outlasts_a_custodian_that_lacks_its_epoch(scene, tmp_path, 
         await worker.close()
 
 
+@pytest.mark.slow
 async def test_refusals_count_by_the_rule_of_the_jobs_epoch(scene, tmp_path, monkeypatch):
     await scene.generate("new")
     async with connect(scene) as client:

@@ -3,6 +3,8 @@
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from keyquorum_coordinator.drills import engine
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_core.drill_report import DrillOutcome
@@ -11,6 +13,7 @@ from tests.support.scenes.coordinator import new_job
 from tests.support.scenes.drilling import CANARY
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 async def test_a_cancel_in_the_first_moment_blocks_no_later_drill(scene):

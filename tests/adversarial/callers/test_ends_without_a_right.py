@@ -24,6 +24,7 @@ from tests.support.keys.live_cluster import connect, fails, scene, upgraded_clus
 from tests.support.rights.services import TERMS, Owners, folder
 
 __all__ = ["folder", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 async def enter(scene, client, keys, value, replaces=""):
@@ -75,6 +76,7 @@ async def test_the_revocation_of_another_id_ends_no_service(scene, folder):
     assert await bundle_of(scene, service)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("other", ["identity", "name"])
 async def test_another_list_ends_no_grant(scene, tmp_path, other):
     keys, name = (Owners(scene).new("alice"), "d") if other == "identity" else (scene.committee.owner, "e")

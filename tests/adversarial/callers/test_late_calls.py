@@ -37,6 +37,7 @@ def pieces(index, data):
     return [pb.BlockPiece(block=block), pb.BlockPiece(data=data)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("slow", "index"), [("put", 0), ("delete", 0), ("put", 1)])
 async def test_a_write_that_is_stored_during_complete_damages_nothing(store, monkeypatch, slow, index):
     await store.Write(pieces(0, REAL))
@@ -98,6 +99,7 @@ async def test_an_open_write_ends_with_its_delegation(running, store, team, monk
     assert not (await store.ListBlocks(NAME)).blocks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("renewed", [False, True])
 async def test_an_open_watch_lasts_as_long_as_its_delegation(running, owner, alice, team, renewed):
     job, (bob,) = await submit(alice, owner), team.delegations
@@ -123,6 +125,7 @@ async def test_only_an_open_call_outlasts_a_workloads_token(running, team, monke
         await Acting(known.heirs, listed)(*call)
 
 
+@pytest.mark.slow
 async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(running, owner, alice, team, monkeypatch):
     job = await submit(alice, owner)
     held = running.caller("owner", "bob").jobs.Watch(jobs.WatchRequest(job_id=job), metadata=FOR_ALICE)

@@ -12,6 +12,7 @@ from tests.support.rights.successors import successor_of_alice
 from tests.support.rights.uploads import BLOCK, FALSE, HEADER, NAME, REAL, push, store
 
 __all__ = ["store"]
+pytestmark = pytest.mark.slow
 
 committee, running, alice = served.committee, served.running, served.alice
 

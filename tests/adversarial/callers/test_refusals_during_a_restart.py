@@ -19,6 +19,7 @@ ELSEWHERE = RefusedError(Reason.REGION, "it is elsewhere", actual="us", details=
 DENIED = RefusedError(Reason.POLICY, "not this worker", details={"check": "policy"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lie", [ELSEWHERE, DENIED], ids=["region", "policy"])
 async def test_the_worker_soon_gets_the_job_again(scene, tmp_path, monkeypatch, lie):
     await scene.generate("new")

@@ -1,5 +1,7 @@
 """A replaced signer of collateral still has its TLS key, and an appointment that is in date."""
 
+import pytest
+
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
@@ -8,6 +10,7 @@ from tests.support.keys.live_cluster import fails, scene, upgraded_cluster
 from tests.support.vendors.vendor_services import appoint
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_it_stores_no_new_bundle_for_any_worker(scene):

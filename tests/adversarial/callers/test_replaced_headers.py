@@ -15,8 +15,10 @@ from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
 
 __all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_heir", [False, True])
 async def test_after_a_transfer_a_member_replaces_a_header_only_as_the_heir(owners, tmp_path, monkeypatch, is_heir):
     monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
@@ -44,6 +46,7 @@ async def test_an_owner_pushes_and_rewraps_a_former_members_file(scene, tmp_path
         assert (await alice.data_rewrap("d")).epoch == 2
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("digest_is_a_name", [False, True])
 async def test_a_data_set_gets_its_free_name_back(owners, tmp_path, digest_is_a_name):
     old = owners.new("alice")

@@ -29,12 +29,14 @@ from tests.support.rights.uploads import FOR_ALICE
 from tests.support.scenes.coordinator import refusal
 
 __all__ = ["scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 def channel(scene, name="alice"):
     return scene.running.caller("owner", name).channel
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("member", ["present", "removed", "revoked", "narrowed"])
 async def test_only_a_present_member_replaces_a_header(scene, tmp_path, member):
     async with connect(scene) as alice, bobs_profile(scene) as client:
@@ -54,6 +56,7 @@ async def test_only_a_present_member_replaces_a_header(scene, tmp_path, member):
     assert is_replaced is (member == "present")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("heir", ["bob", "carol"])
 async def test_a_members_retired_key_deletes_nothing(scene, tmp_path, monkeypatch, heir):
     monkeypatch.setattr(heirs, "_FRESH_SECONDS", 0)

@@ -4,6 +4,8 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
+import pytest
+
 from keyquorum.cluster.team import require_still_delegated
 from keyquorum.jobs.outcomes.held import _shares
 from keyquorum_core.changes.delegations import Delegation
@@ -19,6 +21,7 @@ from tests.support.logs.revocations import Coordinator
 from tests.support.scenes.transitions import DAY, Clock, knowing_decided, vouch, withhold_decisions
 
 __all__ = ["committee"]
+pytestmark = pytest.mark.slow
 
 CI = Delegation(
     name="ci", actions=("submit",), not_after=Clock.now + DAY, nonce="0" * 32, issuer="git", claims={"sub": "app"}

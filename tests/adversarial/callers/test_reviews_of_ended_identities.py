@@ -30,6 +30,7 @@ from tests.support.scenes.changes import owners_change, show
 from tests.support.scenes.gate import START
 
 __all__ = ["coordinator", "owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -25,6 +25,7 @@ __all__ = ["scene", "scratch", "upgraded_cluster", "with_bob"]
 USED_UP = RefusedError(Reason.GRANT, "no run is left", details={"check": "runs"})
 
 
+@pytest.mark.slow
 async def test_the_job_completes_with_its_only_run(scene, tmp_path, scratch, monkeypatch):
     liar, away, _ = scene.committee.ids
     released, requests, has_lied = Answering._released, set(), asyncio.Event()

@@ -16,6 +16,7 @@ from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.rights.services import TERMS, folder
 
 __all__ = ["folder", "impatient", "scene", "scratch", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 async def test_no_run_is_spent_without_a_quorum_of_the_datas_epoch(scene, tmp_path, scratch, monkeypatch):

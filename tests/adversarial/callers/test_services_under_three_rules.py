@@ -1,5 +1,7 @@
 """A service keeps a header of its data that its own custodians can open, through several changes of the rule (G6)."""
 
+import pytest
+
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from tests.support.jobs.changed_rules import EGRESS, change_rule, impatient, model, rewrap
 from tests.support.keys.earlier_quorums import approved, give_policy, grow
@@ -7,6 +9,7 @@ from tests.support.keys.invented_epochs import agents_config
 from tests.support.keys.live_cluster import connect, next_roster, scene, upgraded_cluster
 
 __all__ = ["impatient", "model", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_it_keeps_its_lease_if_it_and_both_headers_have_three_rules(scene, model, tmp_path):

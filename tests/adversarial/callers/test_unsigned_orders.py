@@ -12,6 +12,7 @@ from tests.support.scenes.ceremony_scene import refusal
 from tests.support.scenes.coordinator import new_job
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_it_erases_no_epoch_that_a_job_needs(scene):
@@ -40,6 +41,7 @@ async def store_service(scene, _):
     await scene.running.server.database.write(lambda session: session.add(row))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("store", [store_data_set, store_service])
 async def test_nor_one_that_the_schedule_keeps_without_a_registration(scene, tmp_path, store):
     server = scene.running.server

@@ -20,6 +20,7 @@ from tests.support.rights.successors import successor_of_alice
 from tests.support.scenes.coordinator import refusal, submit
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 committee, running, owner, alice = served.committee, served.running, served.owner, served.alice
 

@@ -15,6 +15,7 @@ from tests.support.scenes import transitions
 from tests.support.scenes.changes import ask, enter, show
 
 __all__ = ["committee", "five"]
+pytestmark = pytest.mark.slow
 
 UNSIGNED = {"ordered_by": OrderedBy.POLICY}
 
@@ -33,6 +34,7 @@ def rotated_without_ch1(c):
     return make
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("repaired", [True, False])
 def test_an_absent_custodian_refuses_the_id_of_an_epoch(five, repaired):

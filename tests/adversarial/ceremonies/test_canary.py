@@ -25,6 +25,8 @@ from tests.support.ceremonies import Destroy, Make, Rebuild
 from tests.support.ledger import MemoryLog
 from tests.support.scenes.canary import CANARY, DRILL, REAL, CanaryScene
 
+pytestmark = pytest.mark.slow
+
 LIAR = "is-1"
 
 
@@ -250,6 +252,7 @@ def test_an_owner_for_drills_gets_canaries_only_and_canaries_are_for_such_owners
             assert error.details["check"] == "key"
 
 
+@pytest.mark.quick
 def test_whom_an_owner_is_for_is_not_changed_in_passing(scene: CanaryScene, tmp_path: Path) -> None:
     folder = scene.committee.directory(LIAR) / "owners"
     public = (tmp_path / "drill.pub.json").read_bytes()

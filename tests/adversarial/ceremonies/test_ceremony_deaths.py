@@ -25,7 +25,7 @@ from tests.support.ceremonies import Destroy, Make, Rebuild, free_epoch, leave_b
 from tests.support.custodian import THREE, TWO_OF_THREE, Committee, build_committee, new_roster
 from tests.support.fuses import Death, Fuse, MortalKeystore, burning, restart, survive
 
-pytestmark = pytest.mark.sampled
+pytestmark = [pytest.mark.slow, pytest.mark.sampled]
 
 CONTEXT = b"c" * 32
 LOST = "no-1"
@@ -304,7 +304,7 @@ def give_up(committee: Committee, name: str, step: Callable[[], Any]) -> Any:
         raise GivenUpError from None
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("what", ["rotates", "repairs", "destroys"])
 def test_killed_at_any_write_before_it_is_binding_it_can_be_given_up(
     templates: Callable[[str, str], Committee], tmp_path: Path, what: str, monkeypatch: pytest.MonkeyPatch

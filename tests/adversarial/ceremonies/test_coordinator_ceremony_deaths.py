@@ -28,7 +28,7 @@ from tests.support.direct import DirectFanout, DirectLink, end_of
 from tests.support.fuses import Death, Fuse
 from tests.support.scenes.ceremony_kinds import LOST, STAGES, ApprovingLink, coordinator_database
 
-pytestmark = pytest.mark.sampled
+pytestmark = [pytest.mark.slow, pytest.mark.sampled]
 
 SOAK = bool(os.environ.get("KEYQUORUM_SOAK"))
 

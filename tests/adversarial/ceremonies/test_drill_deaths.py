@@ -29,7 +29,7 @@ from keyquorum_protos.v1 import drills_pb2 as pb
 from tests.support.scenes.coordinator import Caller, Process
 from tests.support.scenes.drilling import CANARY, REAL, DrillScene, drill_documents, open_drills
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 SETTLED_SECONDS = 60
 QUORUM = 3
 LEAST = 3

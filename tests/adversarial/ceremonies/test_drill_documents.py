@@ -18,6 +18,7 @@ from tests.support.logs.revocations import FIRST, SECOND, coordinator
 from tests.support.scenes.changes import enter
 
 __all__ = ["coordinator"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

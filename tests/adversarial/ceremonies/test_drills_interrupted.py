@@ -25,6 +25,7 @@ from tests.support.keys.drills import scene
 from tests.support.scenes.drilling import CANARY, DrillScene, drill_documents
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 async def nothing(*arguments: Any, **options: Any) -> Any:

@@ -14,6 +14,7 @@ from tests.support.keys.invented_epochs import worker_of
 from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -45,6 +46,7 @@ def liar(monkeypatch):
     return state
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["bad signature", "two statements"])
 async def test_one_liar_loses_no_result(liar, scene, tmp_path, how):
     await scene.generate("new")

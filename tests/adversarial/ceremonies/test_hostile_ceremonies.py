@@ -212,6 +212,7 @@ async def check_honest(scene: Scene, phase: Phase, behaviour: Behaviour, lied: O
         assert derived(committee, again.plan.epoch, plan.key_id)
 
 
+@pytest.mark.slow
 async def test_a_late_custodian_changes_nothing_once_the_others_gave_up(
     templates: Callable[[Kind], Committee], scenes: Callable[[Committee], Scene]
 ) -> None:
@@ -318,6 +319,7 @@ def replaced(five: Committee, tmp_path_factory: pytest.TempPathFactory) -> Commi
     return built
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(5)
 @pytest.mark.parametrize("kind", sorted(REBUILDING))
 @pytest.mark.parametrize("what", list(OBSTACLES))
@@ -333,6 +335,7 @@ async def test_one_co_holders_admin_stops_no_repair(five, scenes, error) -> None
     assert LIAR in await rebuilt_despite(scenes(five), Kind.REPAIR, Step.PROPOSE, lie)
 
 
+@pytest.mark.slow
 async def test_a_repair_waits_for_an_admin_if_the_other_gifts_are_wrong(five, scenes, monkeypatch) -> None:
     scene = scenes(five)
     monkeypatch.setattr(scene.committee.open(VICTIM).ceremonies.approvals, "automatic", lambda _: False)
@@ -365,6 +368,7 @@ async def test_a_repair_that_needs_one_admin_does_not_wait_for_a_liars_too(five,
     assert (LIAR in note, needed in note) == (True, False)
 
 
+@pytest.mark.slow
 async def test_a_liar_that_approves_first_does_not_end_the_wait_for_an_honest_admin(five, scenes, monkeypatch) -> None:
     scene = scenes(five)
     for name in (LIAR, VICTIM):

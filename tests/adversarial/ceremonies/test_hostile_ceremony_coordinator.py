@@ -161,6 +161,7 @@ def test_a_coordinator_that_helps_a_custodian_to_say_two_things_gets_no_certific
     make.activate()
 
 
+@pytest.mark.slow
 def test_in_a_repair_a_coordinator_gains_nothing_by_what_it_drops_reorders_repeats_or_swaps(
     committee: Committee,
 ) -> None:

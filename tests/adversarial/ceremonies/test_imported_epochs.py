@@ -44,6 +44,7 @@ from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import enter_offers, vouch
 
 __all__ = ["older"]
+pytestmark = pytest.mark.slow
 
 
 def silence(monkeypatch, name="is-1"):
@@ -302,6 +303,7 @@ def endorse(node, epoch):
     return call(node, "Endorse", EndorseRequest(key_id="key-1", epoch=epoch))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("others", ["list the epoch", "deny it", "are kept back"])
 def test_a_custodian_that_missed_a_rotation_endorses_no_sealing_key_after_the_upgrade(tmp_path, others):
     with open_committee(tmp_path) as (committee, _):

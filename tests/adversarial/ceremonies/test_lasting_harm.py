@@ -18,6 +18,7 @@ from tests.support.scenes.changes import enter, show
 from tests.support.scenes.transitions import approve, enter_offers, next_roster, vouch
 
 __all__ = ["c"]
+pytestmark = pytest.mark.slow
 
 POLICY = {"ordered_by": OrderedBy.POLICY}
 
@@ -133,6 +134,7 @@ def test_a_forgotten_proposal_keeps_its_number_only_until_its_end(c, end):
     assert c.nodes["ch-1"].keystore.newest_epoch("canary").epoch == 2
 
 
+@pytest.mark.quick
 def test_withheld_certificates_take_room_too(c, monkeypatch):
     monkeypatch.setattr(make_checks, "MAX_EPOCHS", 8)
     for key in ("first", "second"):

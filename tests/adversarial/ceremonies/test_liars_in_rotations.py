@@ -24,6 +24,8 @@ from tests.support.faults.ceremony_lies import cells
 from tests.support.faults.ceremony_twins import LIAR, Behaviour, Phase, Twin, links_with
 from tests.support.scenes.ceremony_kinds import coordinator_database
 
+pytestmark = pytest.mark.slow
+
 ME, OTHER = "ch-1", "no-1"
 
 
@@ -92,6 +94,7 @@ def test_new_signatures_do_not_make_another_request(committee):
     assert committee.open(ME).ceremonies.share(make.id, list(keys.values())) == make.shared[ME]
 
 
+@pytest.mark.quick
 def test_a_rotation_that_began_without_signatures_gives_way_to_a_new_one(committee, monkeypatch):
     with monkeypatch.context() as release_3:
         release_3.setattr(CeremonySeat, "sign", lambda _, *statement: sign_many((), *statement))

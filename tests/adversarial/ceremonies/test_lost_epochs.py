@@ -21,6 +21,7 @@ from tests.support.keys.erasures import approved
 from tests.support.keys.live_cluster import connect, fails, upgraded_cluster
 
 __all__ = ["upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

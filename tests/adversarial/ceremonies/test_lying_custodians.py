@@ -35,6 +35,7 @@ from tests.support.keys.lying_custodians import LIAR, NO, describe_more, destroy
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["four", "older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 FOREVER = Tending.forever
 MY_ADMIN = StateError(Reason.APPROVAL, "my admin must approve")
@@ -131,6 +132,7 @@ async def test_an_erased_epoch_is_not_learned(older, monkeypatch, upgrade):
     assert not await older.running.server.ceremonies.keys("gone")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("upgraded", [False, True])
 async def test_huge_numbers_stop_neither_status_nor_submit(older, monkeypatch, tmp_path, upgraded):
     if upgraded:

@@ -25,6 +25,7 @@ from tests.support.keys.live_cluster import connect, next_roster, older, scene, 
 from tests.support.keys.lying_custodians import describe_more, probe
 
 __all__ = ["c", "older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_invented_epochs_stop_no_repair(older, monkeypatch):
@@ -128,6 +129,7 @@ async def test_a_liar_cannot_choose_the_last_number_that_one_operator_may_sign(o
         assert (await client.key_rotate("key-1")).epoch == 2
 
 
+@pytest.mark.quick
 def test_one_operator_makes_no_more_epochs_than_fit_into_a_list(c, monkeypatch):
     node = c.nodes["ch-1"]
     entry = description._epoch_list(node).epochs[0]

@@ -17,6 +17,8 @@ from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.scenes.changes import enter, let_ledger_decide, show
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 
@@ -82,6 +84,7 @@ def test_a_lost_activation_is_repeated(committee, cut_power, cancelled):
     assert derived(committee, 2) == before
 
 
+@pytest.mark.quick
 def test_a_lost_certificate_does_not_bring_the_earlier_epoch_back(committee, cut_power):
     make = Make.rotate(committee, "key-1").confirm()
     committee.ledger.enter(make.certificate)

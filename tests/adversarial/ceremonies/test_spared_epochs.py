@@ -2,6 +2,8 @@
 
 from unittest.mock import AsyncMock, Mock
 
+import pytest
+
 from keyquorum_coordinator.ceremonies.driver import Driver
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
@@ -10,6 +12,7 @@ from tests.support.keys.erasures import DOWN, approving, follow, lose_a_notice, 
 from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_operators_destroy_an_epoch_whose_scheduled_erasure_was_not_carried_out(scene, monkeypatch, tmp_path):

@@ -23,6 +23,8 @@ from tests.support.fakes.fake_ceremonies import FakeCeremonies, start_committee
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Process, Worker, claim, make_folder, plan_envelope
 
+pytestmark = pytest.mark.slow
+
 T = TypeVar("T")
 BUNDLE = os.urandom(200_000)
 

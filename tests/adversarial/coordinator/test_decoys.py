@@ -31,6 +31,8 @@ from tests.support.lies.scenes.keys import order_erasure
 from tests.support.lies.scenes.services import BY_ID, served_once
 from tests.support.lies.stage import CommandFailedError, Person, open_stage
 
+pytestmark = pytest.mark.slow
+
 DECOY = Identity.generate().public
 _numbers = count()
 

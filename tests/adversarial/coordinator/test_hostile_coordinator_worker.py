@@ -205,6 +205,7 @@ class HidesTwoWindows(FakeCluster):
         return super().windows()[2:]
 
 
+@pytest.mark.slow
 async def test_custodians_missing_from_the_challenge_refuse_and_the_rest_suffice(tmp_path: Path) -> None:
     _, job, end = await attack(HidesTwoWindows, tmp_path)
     assert end.outcome == "completed"
@@ -291,6 +292,7 @@ class OneLiesOnce(OneLies):
     lies = 1
 
 
+@pytest.mark.slow
 async def test_a_lie_that_two_others_could_have_put_on_its_author_blames_nobody(tmp_path: Path) -> None:
     """Four custodians answered. Two of them could frame a third, with lies that cancel each other out."""
     _, job, end = await attack(OneLiesOnce, tmp_path)
@@ -353,6 +355,7 @@ class InventsACustodian(FakeCluster):
         return replace(honest, custodian="xx-1") if custodian.name == "ch-1" else honest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "twin", [ForgesAnAnswer, SpeaksForAnother, AnswersForAnotherEpoch, AnswersInAnOldWindow, InventsACustodian]
 )

@@ -31,7 +31,7 @@ from tests.support.lies.stage import CommandFailedError, Person, commands
 from tests.support.lies.trial import Trial, stage, stages
 
 __all__ = ["stage", "stages"]
-pytestmark = pytest.mark.sampled
+pytestmark = [pytest.mark.slow, pytest.mark.sampled]
 
 SOAK = "KEYQUORUM_SOAK" in os.environ
 ALWAYS = {
@@ -171,12 +171,14 @@ def test_a_client_that_keeps_its_first_answer_is_found_out(stage, tmp_path):
     assert "after the lies: returned 1" in list(Trial(scene, way, stage, None, tmp_path).faults_of_a_running_client())
 
 
+@pytest.mark.quick
 def test_a_client_that_believes_the_coordinator_is_found_out(stage, tmp_path):
     faults = "\n".join(Trial(SCENES["key"], _stated_epoch, stage, None, tmp_path).faults())
     assert f"Keys/Get {Lie.REPLAY}: returned 1" in faults
     assert f"Keys/Get {Lie.DROP}: returned 0" in faults
 
 
+@pytest.mark.quick
 def test_a_client_that_believes_one_kind_of_error_is_found_out(stage, tmp_path):
     def way(me):
         try:
@@ -217,6 +219,7 @@ def test_what_has_no_scene_makes_no_rpc(name, stage, tmp_path):
     assert stage.liar.calls == []
 
 
+@pytest.mark.quick
 def test_every_method_and_command_has_a_scene_or_makes_no_rpc():
     methods = {name for name, _ in inspect.getmembers(keyquorum.Client, inspect.isfunction) if name[0] != "_"}
     with_a_profile = {name for name, options in commands().items() if "--profile" in options}

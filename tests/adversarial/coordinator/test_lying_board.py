@@ -42,6 +42,7 @@ from tests.support.boards.lying_board import called, founded, key_of, made
 from tests.support.fakes.fake_issuer import Issuer
 
 __all__ = ["called", "founded", "made"]
+pytestmark = pytest.mark.slow
 
 
 @contextmanager
@@ -434,7 +435,7 @@ def test_plans_repeat_nothing_renew_in_time_and_keep_replaced_keys_out(founded):
     assert founded.plan() == []
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("kind", "changed"),
     [("roster", {"expires_at": 2**32}), ("policy", {"expires_at": 2**32}), ("members", {"last_moment": 1})],

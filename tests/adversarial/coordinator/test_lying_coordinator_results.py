@@ -385,6 +385,7 @@ async def test_what_a_second_worker_made_itself_opens(world: World, tmp_path: Pa
         assert (await client.result(job)).log == b"ran\n"
 
 
+@pytest.mark.slow
 async def test_the_result_of_another_job_is_refused(world: World, tmp_path: Path) -> None:
     class SwapsArtifacts(FakeCoordinator):
         def artifact(self, job: JobRecord, kind: str) -> bytes:

@@ -39,6 +39,7 @@ from tests.support.scenes.changes import ask, enter, owners_change, show
 from tests.support.scenes.gate import START
 
 __all__ = ["coordinator"]
+pytestmark = pytest.mark.slow
 
 
 def test_removing_a_delegate_voids_its_withheld_addition(coordinator):

@@ -15,6 +15,7 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 from tests.support.boards.founded import OPERATORS, agree, founded, key_of, owners_at, scene, stated_by
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 BOTH = ["research", "medical"]
@@ -54,6 +55,7 @@ def test_an_admission_does_not_build_on_a_proposal_that_the_ledger_has_passed(sc
         assert node.owners.identity("alice") == new.person[1]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("scene", ["older"], indirect=True)
 @pytest.mark.parametrize("upgrade", [False, True])
 def test_a_list_without_predecessor_needs_the_words_of_unseen_owners(scene, upgrade):

@@ -22,6 +22,7 @@ from tests.support.boards.replaced_keys import theft
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene", "theft"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

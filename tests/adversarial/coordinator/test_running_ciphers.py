@@ -12,6 +12,7 @@ from tests.support.client_world import job_folder
 from tests.support.keys.live_cluster import ABOUT, connect, fails, scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_its_own(scene, monkeypatch):

@@ -28,6 +28,7 @@ from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import approve, continue_log, knowing_decided, vouch, withhold_decisions
 
 __all__ = ["committee", "five", "folder", "older", "owners", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def show_only(monkeypatch, subject):

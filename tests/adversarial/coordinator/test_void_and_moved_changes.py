@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from keyquorum_coordinator.board.hosting import _Delivery
 from keyquorum_coordinator.jobs.policy import install_document
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, MEMBERS, Document
@@ -11,6 +13,7 @@ from tests.support.boards.misleading_documents import hand_over, successor
 from tests.support.keys.status import world
 
 __all__ = ["founded", "scene", "world"]
+pytestmark = pytest.mark.slow
 
 
 def deliver(scene, policy, *, decided=True):

@@ -32,6 +32,8 @@ from tests.support.faults.mortal import KILLED, ROOT, MortalCustodian, dying_com
 from tests.support.scenes.releases_made import release_count
 from tests.support.vendor import bulletin, inventory_json
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 STEPS = ("propose", "share", "deliver", "confirm", "activate")
 

@@ -3,12 +3,16 @@
 from contextlib import suppress
 from dataclasses import replace
 
+import pytest
+
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from tests.support.ceremonies import refused
 from tests.support.custodian import build_committee
 from tests.support.scenes import gate
 from tests.support.scenes.changes import let_ledger_decide
+
+pytestmark = pytest.mark.slow
 
 
 def busy():

@@ -15,6 +15,7 @@ from keyquorum_custodian.server.calls import description
 from tests.support.keys.live_cluster import connect, next_roster, scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 LIAR = "no-1"
 LIES = {

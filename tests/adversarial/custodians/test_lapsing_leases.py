@@ -200,6 +200,7 @@ async def test_g5_a_malformed_refusal_keeps_no_plaintext_beyond_the_lease(tmp_pa
         lapsed(here, job, await asyncio.wait_for(run, 20))
 
 
+@pytest.mark.slow
 async def test_g5_a_coordinator_that_is_gone_ends_the_job_at_the_deadline(tmp_path: Path) -> None:
     async with scene(FakeCluster, tmp_path) as here:
         job = here.cluster.submit({"main.py": WAITS})
@@ -213,6 +214,7 @@ async def test_g5_a_coordinator_that_is_gone_ends_the_job_at_the_deadline(tmp_pa
         assert "could not tell the coordinator that the lease has ended" in here.said
 
 
+@pytest.mark.slow
 async def test_the_lease_goes_on_when_the_coordinator_is_back_in_time(tmp_path: Path) -> None:
     async with scene(FakeCluster, tmp_path) as here:
         job = here.cluster.submit({"main.py": SHORT})
@@ -241,6 +243,7 @@ async def test_g5_a_worker_that_every_custodian_refuses_stops_at_once(reason: Re
         assert job.error.details["refused_with"] == reason
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("certified", [True, False])
 async def test_custodians_that_are_no_quorum_cannot_make_the_lease_longer(certified: bool, tmp_path: Path) -> None:
     """Two of the fastest quorum grant a week."""
@@ -260,6 +263,7 @@ async def test_custodians_that_are_no_quorum_cannot_make_the_lease_longer(certif
         assert first.lease == LEASE
 
 
+@pytest.mark.slow
 async def test_an_owner_s_terms_are_no_worker_s(tmp_path: Path) -> None:
     """A custodian that grants no lease at all is at fault, and its share does not count."""
     async with scene(FakeCluster, tmp_path) as here:

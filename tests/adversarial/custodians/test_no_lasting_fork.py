@@ -37,6 +37,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["five", "older_five", "three"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_continuation_that_the_old_log_has_decided_ends_that_log_and_needs_all_custodians(three):
@@ -103,6 +104,7 @@ def test_a_continuation_needs_approvals_for_a_custodian_of_a_roster_that_only_it
     assert knowing_decided(three, three.roster_envelope) == set(others)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("way", ["a continuation", "a roster without the witness"])
 def test_a_new_custodian_needs_its_admin_if_witnesses_could_go_on_with_the_one_that_it_replaces(three, way):
     witnesses = with_witness(three)
@@ -130,6 +132,7 @@ def test_a_statement_forgets_no_decided_change_while_a_continuation_waits(five):
     assert ask(five, [named.topic], names=four).decided(named.topic).digest == named.digest
 
 
+@pytest.mark.quick
 def test_a_custodian_that_died_between_its_new_operators_and_their_roster_starts_again(three, monkeypatch):
     roster, envelope = with_new_operator(three)
     three.ledger.enter(envelope)

@@ -26,6 +26,7 @@ from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.transitions import DAY, continue_log, vouch, withhold_decisions
 
 __all__ = ["committee"]
+pytestmark = pytest.mark.slow
 
 
 def continue_ledger(committee):

@@ -44,6 +44,7 @@ from tests.support.scenes.transitions import (
 from tests.support.vendor import bulletin
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 # -- backups -----------------------------------------------------------------------------------------------------------
@@ -96,6 +97,7 @@ def test_a_list_that_drops_an_entry_is_void_also_for_a_custodian_that_skips_the_
     refused(Reason.REVOKED, restore(scene, backup).gate.release, committee.owner_request())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("way_out", ["the ledger", "its admin"])
 def test_an_old_list_in_a_backup_hides_no_revocation_from_before_the_upgrade(scene, way_out):
     committee = scene.committee

@@ -23,6 +23,8 @@ from tests.support.processes.alone import alone, fork
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.restoring import enrol
 
+pytestmark = pytest.mark.slow
+
 ME = "no-1"
 _FILE_STEPS = {"os.mkdir", "os.remove", "os.rename", "os.rmdir"}
 _WRITES = ("COMMIT", "PRAGMA wal_checkpoint")

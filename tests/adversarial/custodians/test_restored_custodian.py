@@ -32,6 +32,8 @@ from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.scenes.restoring import all_say, approve, back_up, wreck_and_restore
 from tests.support.vendor import bulletin
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_800_000_000
 FIVE = (("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("is-1", "IS"), ("no-1", "NO"))
 ME = "ch-1"

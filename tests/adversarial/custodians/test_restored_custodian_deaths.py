@@ -22,6 +22,8 @@ from tests.support.faults.mortal import MortalCustodian
 from tests.support.scenes.restoring import approve, back_up, wreck_and_restore
 from tests.support.vendor import bulletin
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 

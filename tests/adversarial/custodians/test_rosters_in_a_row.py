@@ -44,6 +44,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["five", "older_five", "three"]
+pytestmark = pytest.mark.slow
 
 
 def after(roster, **changes):
@@ -172,6 +173,7 @@ def test_a_newcomer_waits_for_a_quorums_word_about_the_voters_before_an_upgrade(
     assert not asked(committee.nodes["se-1"], "lost-custodian")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("keys", [["is-1", "w1"], ["ch-1", "is-1"]], ids=["the witness", "all custodians"])
 def test_a_further_roster_lets_nobody_decide_the_old_log_after_its_continuation(three, keys):
     with_witness(three)
@@ -186,6 +188,7 @@ def test_a_further_roster_lets_nobody_decide_the_old_log_after_its_continuation(
     assert not knowing_decided(three, change)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("has_installed", [False, True])
 def test_the_witness_decides_nothing_for_a_custodian_between_its_removal_and_its_return(three, has_installed):
     """Meanwhile the other two are all custodians, and can decide another history."""
@@ -287,6 +290,7 @@ def two_operators(three):
     return roster, keys
 
 
+@pytest.mark.quick
 def test_no_roster_is_installed_with_fewer_operators_than_the_custodian_requires(three, two_operators):
     roster, keys = two_operators
     require_signatures(three, "ch-1", 2)
@@ -299,6 +303,7 @@ def test_no_roster_is_installed_with_fewer_operators_than_the_custodian_requires
     refused(Reason.ROSTER, read_next, three.directory("ch-1"), fewer)
 
 
+@pytest.mark.quick
 def test_no_roster_is_installed_with_fewer_signatures_than_the_admin_has_pinned(three, two_operators):
     roster, keys = two_operators
     (three.directory("ch-1") / "operators.json").write_bytes(operators_file(roster.operator_identities(), 2))

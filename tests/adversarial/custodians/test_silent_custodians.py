@@ -22,6 +22,8 @@ from tests.support.ceremonies import Make, Rebuild
 from tests.support.custodian import THREE, Committee, build_committee
 from tests.support.direct import DirectFanout, DirectLink, MortalDatabase, end_of, open_database
 
+pytestmark = pytest.mark.slow
+
 SILENT = "no-1"
 
 

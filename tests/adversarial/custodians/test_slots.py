@@ -29,6 +29,8 @@ from tests.support.scenes.gate import Clock, refused
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.slots import logged, slot_request
 
+pytestmark = pytest.mark.slow
+
 DAY = 86400
 
 
@@ -152,6 +154,7 @@ def test_a_refusal_keeps_its_reason_while_a_custodian_is_away(five):
     assert failure(2) == (UnavailableError, Reason.NO_QUORUM)
 
 
+@pytest.mark.quick
 def test_the_gate_refuses_a_false_count_a_data_set_and_too_many_slots(five):
     node, request = five.nodes["ch-1"], slot_request(five, 3)
     for count in (0, 1):
@@ -162,6 +165,7 @@ def test_the_gate_refuses_a_false_count_a_data_set_and_too_many_slots(five):
         require_room(70, 469)
 
 
+@pytest.mark.quick
 def test_slots_need_the_ledgers_say(tmp_path):
     with open_committee(tmp_path, 3) as (committee, _):
         refused(committee.nodes["ch-1"], logged(committee, slot_request(committee)), "slots", Reason.UNSUPPORTED)
@@ -185,6 +189,7 @@ def test_a_policy_can_limit_the_slots_of_a_request(five, count, allowed):
     assert engine.decide(asked).permitted is allowed
 
 
+@pytest.mark.quick
 def test_a_higher_limit_counts_at_once_and_a_lower_one_when_it_is_decided(three):
     node, few = three.nodes["ch-1"], ["ch-1", "no-1"]
     enter(three, oldest(three, 2), cosigners=few)
@@ -256,6 +261,7 @@ def test_a_date_in_the_future_cannot_make_a_released_epoch_look_kept(three, ledg
     assert (is_kept(three), looks_kept()) == (True, not ledger_ahead)
 
 
+@pytest.mark.quick
 def test_a_scheduled_rotation_waits_for_everyone_while_slots_are_used(tmp_path):
     for five in decided(tmp_path, 5):
         five.clock.now += 3600

@@ -12,6 +12,8 @@ from tests.support import forked
 from tests.support.cluster import KEY, Running, lay_out
 from tests.support.software import write
 
+pytestmark = pytest.mark.slow
+
 THREE = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"))
 LIAR = "is-1"
 LYING = """
@@ -55,7 +57,7 @@ def running(tmp_path_factory, lie):
         yield Running(layout, cluster)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("later", [b"", b"\x01", b"\x02"], ids=["the truth", "the same lie", "another lie"])
 def test_jobs_run_and_their_results_open_whatever_the_liar_says_later(running, lie, tmp_path, later):
     job = write(tmp_path / "job", {"main.py": "print('ran')", "job.toml": SETTINGS})

@@ -286,6 +286,7 @@ def test_what_every_attack_starts_from_passes() -> None:
         assert rules(ask(Seat.VALIDATE, review(completed(wrap(kind, pod()))))) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_refused(attack: str, kind: str) -> None:

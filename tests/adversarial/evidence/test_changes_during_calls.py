@@ -29,6 +29,7 @@ def test_a_cancellation_stops_a_gift(five):
     assert "cancelled" in refused(Reason.STATE, at_once, steps.give(repair.id, repair.request)).message
 
 
+@pytest.mark.slow
 def test_keys_that_were_replaced_meanwhile_get_no_gift(five):
     repair, old, renewal = prepare(five)[0].propose(), five.roster_envelope, prepared(five, TARGET)
     five.close()
@@ -65,6 +66,7 @@ def test_a_view_that_became_too_old_meanwhile_stops_the_step(five, wait):
     refused(Reason.LEDGER_UNWITNESSED, at_once, step)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", ["peek_certificate", "endorse"])
 def test_an_epoch_that_was_retired_meanwhile_is_not_endorsed(committee, wait):
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
@@ -73,6 +75,7 @@ def test_an_epoch_that_was_retired_meanwhile_is_not_endorsed(committee, wait):
     refused(Reason.KEY_STATE, at_once, calls.Endorse(EndorseRequest(key_id="key-1", epoch=2), None))
 
 
+@pytest.mark.slow
 def test_an_erasure_that_a_release_has_delayed_needs_no_further_call(committee, monkeypatch):
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
     destroy, node = Destroy(committee, "key-1", 1).approve().propose(), committee.nodes["ch-1"]

@@ -11,6 +11,7 @@ from keyquorum_core.ceremony.states import Kind
 from tests.support.keys.live_cluster import scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_a_cancel_in_the_first_moment_blocks_no_later_repair(scene, monkeypatch):

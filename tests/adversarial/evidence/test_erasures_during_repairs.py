@@ -2,6 +2,8 @@
 
 from contextlib import suppress
 
+import pytest
+
 from keyquorum_core.ceremony.rebuild import open_gift
 from keyquorum_core.derivation import contributions, root
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -12,6 +14,7 @@ from tests.support.keys.erasures import CORRUPT, GIVER, TARGET, erasing_steps, p
 from tests.support.scenes.changes import show
 
 __all__ = ["five"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_later_thief_of_the_targets_keystore_gets_no_erased_seed(five):

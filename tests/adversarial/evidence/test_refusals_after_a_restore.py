@@ -27,6 +27,7 @@ from tests.support.vendors.collateral import scene as vendors
 from tests.support.vendors.vendor_services import appoint
 
 __all__ = ["scene", "vendors"]
+pytestmark = pytest.mark.slow
 
 FORBID = {"no.cedar": '@id("no") @reason("no") forbid(principal, action, resource);'}
 

@@ -11,6 +11,8 @@ from tests.support import vendor
 from tests.support.scenes import changes, outlook
 from tests.support.vendors import azure, clouds, composite
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world(tmp_path):

@@ -13,6 +13,8 @@ from tests.support.lies.scenes.operators import _appointed, _signed
 from tests.support.lies.stage import CommandFailedError, Person, Setting, open_stage
 from tests.support.vendors.vendor_services import appoint
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def me(tmp_path_factory):

@@ -31,6 +31,7 @@ def with_lists(scene, root_ca_crl, pck_crl):
     return replace(scene.document, items=(*others, item)).to_bytes()
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("news", ["intel key", "intel level"])
 @pytest.mark.parametrize("order", ["root pck", "pck root", "root forged", "root root", "pck pck", "forged pck"])
@@ -57,6 +58,7 @@ def test_nor_escape_the_age_limit(scene):
         scene.appraise(with_lists(scene, lists["pck"], lists["root"]))
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("news", NEWS)
 def test_accepted_evidence_does_not_outlast_a_revocation(scene, news):

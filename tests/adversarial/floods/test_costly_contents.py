@@ -34,6 +34,7 @@ def committee(tmp_path):
     made.close()
 
 
+@pytest.mark.slow
 def test_strangers_transfers_do_not_slow_each_later_change(committee, monkeypatch):
     flood = [strangers_transfer(committee) for _ in range(80)]
     enter(committee, *flood)
@@ -50,6 +51,7 @@ def test_strangers_transfers_do_not_slow_each_later_change(committee, monkeypatc
     assert len({call.args[0] for call in spy.call_args_list}) == len(flood)
 
 
+@pytest.mark.slow
 def test_each_of_many_releases_gets_its_word(committee):
     stranger, node, now = Identity.generate(), committee.nodes["ch-1"], int(committee.clock())
     notices = (DataNotice("demo", "k", 1, "x", 1, "deregister", (slots_file("x", str(n)),)) for n in range(50))

@@ -27,6 +27,7 @@ print(memory() - before)
 """
 
 
+@pytest.mark.slow
 def test_segments_of_many_lengths_do_not_stay_in_memory(tmp_path):
     assert int(subprocess.check_output([sys.executable, "-c", COPYING, tmp_path / "copies"])) < 20 << 20
 

@@ -3,6 +3,8 @@
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from keyquorum.data.sealed.sealing import describe
 from keyquorum.data.store import Store
 from keyquorum_coordinator.storage.collateral_table import CollateralRow
@@ -30,6 +32,7 @@ from tests.support.scenes.restoring import KEY
 from tests.support.vendors.vendor_services import appoint
 
 __all__ = ["committee", "five", "model", "owners", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def is_held_up(scene):
@@ -89,6 +92,7 @@ async def test_bundles_for_invented_workers_displace_only_each_other(scene, monk
     assert stored == {CUSTODIANS, "worker:real", "worker:b", "worker:c"}
 
 
+@pytest.mark.quick
 def test_an_erasure_between_pieces_of_seeds_is_a_refusal(five, monkeypatch):
     repair, destroy = prepare(five)
     repair.propose()

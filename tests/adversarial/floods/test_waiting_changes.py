@@ -33,6 +33,7 @@ def is_shown(scene, words="hospital gives up small secrets under key key-1"):
     return words in str(scene.node.ledger_warnings()) and words in str(scene.node.waiting.due(4))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flood", ["transfers", "releases", "another owner"])
 def test_a_flood_hides_no_owners_release(scene, flood):
     real = notice(scene, "hospital", scene.hospital.identity)
@@ -51,6 +52,7 @@ def test_a_flood_hides_no_owners_release(scene, flood):
     assert not scene.node.waiting.ends([name_of(real).digest])
 
 
+@pytest.mark.slow
 def test_a_cancelled_decoy_gives_its_place_to_the_next_release(scene):
     thief = scene, "hospital", scene.hospital.identity
     flood = (strangers_transfer(scene.committee) for _ in range(32))
@@ -60,6 +62,7 @@ def test_a_cancelled_decoy_gives_its_place_to_the_next_release(scene):
     assert scene.node.waiting.warnings()[-1] == "WAITING: 29 more changes"
 
 
+@pytest.mark.slow
 def test_a_flood_neither_hides_nor_moves_a_transfer(scene):
     scene.announce()
     enter(scene.committee, *(strangers_transfer(scene.committee) for _ in range(33)))

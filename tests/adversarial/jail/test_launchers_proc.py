@@ -18,6 +18,8 @@ __all__ = ["bench", "folder"]
 CHMOD = Path("/bin/chmod").read_bytes()
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @with_namespaces
 @pytest.mark.parametrize("behind_a_link", [False, True])
 async def test_an_image_cannot_start_in_a_descriptor_of_the_launcher(bench, folder, behind_a_link):

@@ -16,6 +16,7 @@ from tests.support.rights.clean_room import room, running
 __all__ = ["room", "running"]
 
 
+@pytest.mark.slow
 @with_namespaces
 def test_the_search_for_a_program_shows_no_name_in_the_data_before_the_review(room, tmp_path):
     (tmp_path / "records/smith").mkdir(parents=True)

@@ -16,6 +16,7 @@ from tests.support.boards.founded import founded, key_of, scene
 from tests.support.boards.misleading_documents import hand_over, successor
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

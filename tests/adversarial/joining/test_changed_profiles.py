@@ -26,6 +26,7 @@ from tests.support.keys.live_cluster import (
 )
 
 __all__ = ["older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

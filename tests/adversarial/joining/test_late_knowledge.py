@@ -29,6 +29,7 @@ from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import approve, asked, next_roster, serving, vouch
 
 __all__ = ["custodians", "founded", "joined", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def approve_losses(c):
@@ -141,6 +142,7 @@ def test_the_first_list_on_a_new_board_withdraws_only_those_that_it_removes(join
     assert [name for name, peer in peers.items() if not members.is_admitted(new, peer)] == [removed]
 
 
+@pytest.mark.quick
 def test_one_holder_keeps_an_epoch_although_a_replaced_custodian_consents(tmp_path):
     with open_committee(tmp_path) as (c, _):
         notices.upgrade_and_rotate(c)

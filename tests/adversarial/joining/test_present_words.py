@@ -6,6 +6,7 @@ from tests.support.boards.former_operators import Left
 from tests.support.boards.lying_board import called, made
 
 __all__ = ["called", "made"]
+pytestmark = pytest.mark.slow
 
 
 def bob_before_per_leaves(left, before):

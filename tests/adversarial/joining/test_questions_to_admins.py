@@ -1,5 +1,7 @@
 """A custodian's admin and policies judge a ceremony by what is in force now."""
 
+import pytest
+
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.errors import Reason
@@ -14,6 +16,7 @@ from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transitions import DAY, asked, knowing_decided, next_roster, vouch
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 REGISTERED = "! still registered: 1 file of alice"
 

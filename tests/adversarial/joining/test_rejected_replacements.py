@@ -33,6 +33,8 @@ from tests.support.scenes.promises import FIVE, open_committee
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import asked, next_roster, vouch
 
+pytestmark = pytest.mark.slow
+
 NEW = "is-1"
 
 
@@ -128,6 +130,7 @@ async def test_an_honest_coordinator_repairs_no_replacement_without_admins(tmp_p
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.quick
 def test_no_order_calls_a_real_key_a_canary(tmp_path):
     with replaced(tmp_path, 3) as committee:
         false = KeyPolicy(canary=True)

@@ -24,6 +24,7 @@ from tests.support.boards.founded import OPERATORS, both_rosters, founded, owner
 from tests.support.boards.hostile_operator import with_words
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def restore_with_roster(scene, owners, *, release_2=False, lost="lost"):

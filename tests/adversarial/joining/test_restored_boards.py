@@ -12,6 +12,7 @@ from tests.support.boards.founded import OPERATORS, founded, scene, stated_by
 from tests.support.boards.misleading_documents import hand_over, successor
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def void_list(scene, monkeypatch, version):

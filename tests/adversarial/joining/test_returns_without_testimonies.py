@@ -28,6 +28,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def with_witnesses(c, count):

@@ -20,6 +20,7 @@ from tests.support.scenes.transitions import DAY, approve
 from tests.support.vendor import inventory_json
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def test_an_absent_custodians_admin_sees_that_a_key_becomes_weaker(scene):

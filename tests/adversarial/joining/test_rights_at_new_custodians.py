@@ -18,6 +18,7 @@ from tests.support.scenes.restoring import back_up
 from tests.support.scenes.transitions import enter_offers, next_roster, serving, vouch
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def change(scene, value):

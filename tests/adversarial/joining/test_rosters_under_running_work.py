@@ -27,6 +27,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, next_roster, older, 
 from tests.support.scenes.transitions import enter_offers, vouch
 
 __all__ = ["committee", "older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

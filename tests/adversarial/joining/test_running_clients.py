@@ -17,6 +17,7 @@ from tests.support.keys.live_cluster import (
 )
 
 __all__ = ["older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_after_the_upgrade_it_encrypts_nothing_under_a_retired_epoch(older, monkeypatch, tmp_path):

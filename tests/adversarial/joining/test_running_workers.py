@@ -21,6 +21,7 @@ from tests.support.keys.live_cluster import fails, next_roster, older
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["older"]
+pytestmark = pytest.mark.slow
 
 
 async def require_all_three(scene):

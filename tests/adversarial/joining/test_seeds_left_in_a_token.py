@@ -2,6 +2,8 @@
 
 import io
 
+import pytest
+
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.keys.epochs import CONTRIBUTION_LABEL
@@ -15,6 +17,7 @@ from tests.support.outside.softhsm import MODULE, PIN
 from tests.support.scenes import restoring
 
 __all__ = ["clock", "committee", "custodians", "token"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_custodian_that_is_restored_into_its_token_does_not_hide_seeds_of_a_destroyed_epoch(committee, token):

@@ -10,6 +10,8 @@ from tests.support.logs.continuations import GRANT, withdrawal
 from tests.support.logs.releases import lines, made, release, request_in, revocation
 from tests.support.scenes.transitions import DAY, FIVE, knowing_decided, next_roster, serving, vouch
 
+pytestmark = pytest.mark.slow
+
 
 def attempt(c, name, corrupt, log):
     request = request_in(c, log)

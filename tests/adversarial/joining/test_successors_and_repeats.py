@@ -17,6 +17,7 @@ from tests.support.boards.former_operators import apply, installed, joined_befor
 from tests.support.boards.lying_board import called, key_of, made
 
 __all__ = ["called", "left", "made"]
+pytestmark = pytest.mark.slow
 
 
 def offer_false_successor(left, folder):

@@ -21,6 +21,7 @@ from tests.support.scenes.restoring import back_up, wreck_and_restore
 from tests.support.scenes.transitions import DAY, FIVE, add_witness, approve, asked, knowing_decided, serving, vouch
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def skip_a_roster(scene, client):

@@ -12,6 +12,7 @@ from tests.support.boards.former_operators import apply, installed, joined_befor
 from tests.support.boards.lying_board import called, key_of, made
 
 __all__ = ["called", "left", "made"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

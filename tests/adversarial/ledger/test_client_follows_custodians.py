@@ -17,6 +17,7 @@ from keyquorum_core.operators.roster import sign_roster
 from tests.support.logs.lying_answers import Coordinator, changed
 
 __all__ = ["changed"]
+pytestmark = pytest.mark.slow
 
 
 async def test_a_running_client_and_its_file_follow_a_quorum(changed):

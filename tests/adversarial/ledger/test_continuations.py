@@ -61,6 +61,7 @@ from tests.support.scenes.transitions import (
 from tests.support.vendors.vendor_services import appoint
 
 __all__ = ["committee"]
+pytestmark = pytest.mark.slow
 
 
 def test_an_honest_continuation_keeps_the_state_and_needs_no_approval(committee):
@@ -72,6 +73,7 @@ def test_an_honest_continuation_keeps_the_state_and_needs_no_approval(committee)
     assert not any(asked(node, "continuation") or node.witness.alarms() for node in committee.nodes.values())
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("lie", ["shorter", "another root", "padded", "another log"])
 def test_a_continuation_that_hides_releases_is_neither_cosigned_nor_used(committee, lie):
@@ -97,6 +99,7 @@ def test_a_continuation_that_hides_releases_is_neither_cosigned_nor_used(committ
     assert vouch(committee)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("lie", ["no first leaf", "no continuation", "no old checkpoint"])
 def test_a_new_log_that_cannot_be_compared_with_the_old_one_is_refused(committee, lie, monkeypatch):
@@ -114,6 +117,7 @@ def test_a_new_log_that_cannot_be_compared_with_the_old_one_is_refused(committee
     assert (refusal.reason, refusal.actual[:28]) == (Reason.LEDGER_ROLLBACK, "its first leaf does not name")
 
 
+@pytest.mark.quick
 def test_an_approval_holds_for_one_custodian_which_keeps_the_evidence(committee):
     old = committee.ledger
     published = last(old)
@@ -381,6 +385,7 @@ def test_a_kept_list_of_revocations_and_the_one_of_the_new_log_both_apply(commit
         assert node.withdrawn.current().revoked.keys() == {("job", lost), ("job", other)}
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("versions", [(2, 3), (3, 2), (2, 2)])
 def test_no_collateral_signer_counts_while_the_logs_disagree(committee, versions):
@@ -400,6 +405,7 @@ def test_no_collateral_signer_counts_while_the_logs_disagree(committee, versions
     assert "must appoint one again" in asyncio.run(service.Keep(CollateralBundle(), None)).warnings[0]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("removal", ["undecided", "lost too"])
 def test_a_kept_list_of_delegations_does_not_hide_the_removal_of_a_member(committee, removal):
     owner, team, now = committee.owner, Identity.generate(), committee.clock.now
@@ -447,6 +453,7 @@ def test_a_kept_mark_of_a_replaced_approval_does_not_hide_its_refusal(committee)
     assert not approvers.find(job, [owner.name])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("confirmed", [True, False])
 def test_a_later_custodian_does_not_trust_the_date_of_the_roster_that_named_the_new_log(committee, confirmed):
     """The old log counts runs until the custodians follow that roster, which can be days after its date."""
@@ -549,6 +556,7 @@ def test_a_later_custodian_notices_a_continuation_from_before_the_upgrade(tmp_pa
     committee.close()
 
 
+@pytest.mark.quick
 def test_a_change_that_only_one_custodian_has_read_must_be_in_the_new_log(committee):
     old = committee.ledger
     before = dict(old.contents)

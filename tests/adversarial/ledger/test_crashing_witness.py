@@ -21,6 +21,8 @@ from tests.support.custodian import Committee, build_committee
 from tests.support.faults.mortal import MortalCustodian
 from tests.support.ledger import update_message
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 
@@ -120,6 +122,7 @@ async def test_killed_while_it_keeps_the_proof_of_a_fork(mortal: Mortal, when: s
     assert (alarm["kind"], alarm["cleared_at"]) == ("fork", 0)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("when", ["before", "after"])
 async def test_killed_while_its_operator_clears_an_alarm(mortal: Mortal, when: str) -> None:
     committee = mortal.committee

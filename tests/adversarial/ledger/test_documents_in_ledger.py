@@ -24,6 +24,7 @@ from tests.support.scenes.transitions import next_roster, vouch, withhold_decisi
 from tests.support.vendor import bulletin, inventory_json, reference_json
 
 __all__ = ["cluster"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_policy_restricts_at_its_leaf_and_widens_once_decided(cluster):
@@ -80,6 +81,7 @@ STRICTER_HARDWARE = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @STRICTER_HARDWARE
 def test_changes_of_hardware_restrict_before_their_review(cluster, kind, edit, reason):
@@ -110,7 +112,7 @@ def test_a_kept_policy_and_the_one_of_the_new_log_both_restrict(cluster):
     assert (cluster.ask("internal"), cluster.ask("medical"), cluster.ask("other")) == (Reason.POLICY,) * 2 + (None,)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @STRICTER_HARDWARE
 @pytest.mark.parametrize("stricter", ["neither", "kept", "entered"])
 def test_kept_changes_of_hardware_and_those_of_the_new_log_both_restrict(cluster, kind, edit, reason, stricter):
@@ -122,6 +124,7 @@ def test_kept_changes_of_hardware_and_those_of_the_new_log_both_restrict(cluster
     assert refusal is None if stricter == "neither" else refusal is not None and reason in (None, refusal)
 
 
+@pytest.mark.quick
 def test_a_rollback_that_names_an_old_predecessor_counts_neither_in_the_ledger_nor_as_a_file(cluster):
     cluster.enter(first := cluster.policy())
     cluster.enter(cluster.policy("medical", after=first))
@@ -130,6 +133,7 @@ def test_a_rollback_that_names_an_old_predecessor_counts_neither_in_the_ledger_n
     assert cluster.ask("medical") is Reason.POLICY
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("kind", ["inventory", "revocations"])
 def test_documents_of_a_pilot_with_the_same_name_and_operators_are_refused(cluster, kind):
     body = inventory_json() if kind == "inventory" else cluster.body_revoking(lifted=["a" * 64])
@@ -195,6 +199,7 @@ def test_a_change_with_a_later_beginning_restricts_at_once_and_is_not_called_in_
     assert (cluster.ask("medical"), cluster.held_back()) == (None, set())
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("accept", ["automatic", "review"])
 @pytest.mark.parametrize("decided", [True, False], ids=["decided", "undecided"])
@@ -206,6 +211,7 @@ def test_a_bundle_for_other_custodians_does_not_hide_the_one_before_it(cluster, 
     assert cluster.held_back() == ({peek_bulletin(own).digest} if decided and accept == "review" else set())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("restart", [False, True])
 def test_a_void_change_that_comes_with_testimony_lifts_no_revocation(cluster, restart):
     owner = cluster.committee.owner.identity.public.fingerprint
@@ -253,6 +259,7 @@ def joined_later(cluster, name):
     return OlderList(node.changes, node.bulletins, node.keystore, node.restore_state, served_before=False).require_known
 
 
+@pytest.mark.quick
 def test_a_new_custodian_waits_until_it_knows_what_the_operators_revoked_before_the_upgrade(cluster):
     committee = cluster.committee
 
@@ -267,6 +274,7 @@ def test_a_new_custodian_waits_until_it_knows_what_the_operators_revoked_before_
     joined_later(cluster, "no-1")()  # a quorum never got it, so that revocation was never complete
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("first_change", ["keeps the old entry", "omits it"])
 def test_a_new_custodian_releases_once_a_quorum_has_accepted_the_revocations_as_a_change(cluster, first_change):

@@ -24,6 +24,8 @@ from tests.support import forked
 from tests.support.faults.dying_sequencer import BATCHES, LEAVES
 from tests.support.scenes.ledger_log import NOW, HandedOut, add
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 
 

@@ -23,6 +23,7 @@ from tests.support.scenes.changes import ask, enter
 from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch, withhold_decisions
 
 __all__ = ["committee", "due"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

@@ -209,6 +209,7 @@ ATTACKS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_g3_no_key_is_released_that_the_ledger_does_not_show(committee: Committee, attack: type[Attack]) -> None:
     """G3: a share is released only against an inclusion proof in a checkpoint that extends what this custodian saw."""

@@ -47,6 +47,7 @@ from tests.support.boards.founded import (
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 # -- rollbacks ---------------------------------------------------------------------------------------------------------
@@ -101,6 +102,7 @@ def test_a_change_whose_predecessor_is_withheld_is_not_called_failed(scene, monk
     assert "unless" in note
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("predecessor", "note"), [("unseen", "You have not seen"), ("none", "names no predecessor")])
 def test_without_its_predecessor_a_change_is_shown_in_full(scene, predecessor, note):
     changes = scene.inbox("quinn").item(rollback(scene, predecessor).digest).changes
@@ -290,7 +292,7 @@ def test_a_machine_is_not_called_revoked_while_one_of_its_ids_is_only_proposed(s
     assert [each["subject"] for each in scene.inbox("per").view().pending("revocations").body["revoked"]] == ids
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @both_rosters
 @pytest.mark.parametrize("withheld", ["bob", "alice"])
 def test_a_review_shows_a_returning_owner_whatever_the_board_withholds(scene, withheld):
@@ -313,7 +315,7 @@ def test_a_review_shows_a_returning_owner_whatever_the_board_withholds(scene, wi
     assert "mallory" in owners_at(scene)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @both_rosters
 @pytest.mark.parametrize("between", ["the board shows it", "the board hides it"])
 def test_a_review_shows_what_a_list_that_it_never_approved_has_changed(scene, between):
@@ -343,6 +345,7 @@ def test_a_review_shows_what_a_list_that_it_never_approved_has_changed(scene, be
 # -- members -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("case", ["board withheld", "undecided", "under review", "joining.db lost"])
 def test_a_removed_owner_is_refused_from_the_leaf_on(scene, case):
@@ -370,6 +373,7 @@ def test_a_removed_owner_that_repeats_join_is_told_how_to_return(scene):
     assert "You have joined" in scene.join("owner", "mallory", "--words", scene.inbox("olga").words)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("scene", ["older"], indirect=True)
 def test_a_full_disk_is_reported_and_not_taken_for_a_bad_owner(scene, monkeypatch):
     def full(*_, **__):
@@ -405,6 +409,7 @@ def require_three_signatures(scene):
     file.write_text(re.sub(r"(?m)^bulletin_threshold.*", "bulletin_threshold = 3", file.read_text()))
 
 
+@pytest.mark.quick
 def test_the_board_installs_no_roster_with_fewer_operators_than_the_custodian_requires(scene):
     require_three_signatures(scene)
     installed = (scene.root / "ch-1/roster.json").read_bytes()
@@ -414,6 +419,7 @@ def test_the_board_installs_no_roster_with_fewer_operators_than_the_custodian_re
     assert (scene.root / "ch-1/roster.json").read_bytes() == installed
 
 
+@pytest.mark.sampled(1)
 @both_rosters
 def test_members_need_the_custodians_own_threshold(scene):
     require_three_signatures(scene)
@@ -425,6 +431,7 @@ def test_members_need_the_custodians_own_threshold(scene):
     assert owners_at(scene) == ["alice", "bob", "mallory"]
 
 
+@pytest.mark.sampled(1)
 @both_rosters
 def test_fewer_signatures_do_not_give_an_owners_name_to_other_keys(scene):
     require_three_signatures(scene)
@@ -442,6 +449,7 @@ def test_fewer_signatures_do_not_give_an_owners_name_to_other_keys(scene):
         assert node.owners.all()["alice"] == twin
 
 
+@pytest.mark.sampled(1)
 @both_rosters
 def test_members_with_fewer_signatures_do_not_count_as_a_file_either(scene):
     require_three_signatures(scene)

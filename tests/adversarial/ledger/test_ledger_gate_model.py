@@ -33,6 +33,8 @@ from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, CosignedNote, Witness
 from tests.support.ledger import MemoryLog
 
+pytestmark = pytest.mark.slow
+
 START = 1_800_000_000
 DAY = 86400
 STEP = DAY // 2
@@ -322,6 +324,7 @@ def test_a_quorums_word_alone_keeps_two(what: str, monkeypatch: pytest.MonkeyPat
     assert sum(step == "time passes" for step in way) == OLDEST
 
 
+@pytest.mark.quick
 def test_fresh_cosignatures_on_an_old_part_are_too_weak(monkeypatch: pytest.MonkeyPatch) -> None:
     """The public ledger stops growing, and another one grows in secret."""
     monkeypatch.setattr(Vouchers, "_went_on", lambda self, size: START + 1000 * DAY)

@@ -11,6 +11,7 @@ from tests.support.boards.founded import agree, founded, key_of, owners_at, scen
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def after(last, version, without=""):

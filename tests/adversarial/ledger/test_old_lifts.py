@@ -19,6 +19,7 @@ __all__ = ["founded", "scene"]
 THIEF, DAY = "a" * 64, 86400
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("scene", ["ledger", "older"], indirect=True)
 def test_an_earlier_lift_does_not_end_a_revocation_that_the_ledger_lacks(scene):
@@ -86,6 +87,7 @@ def following(previous, subject, now, *, lift=False, signers=(), cluster_id=""):
     return successor(previous, "demo", entry, lift=lift, now=now, expires_at=ends, signers=signers, lineage=lineage)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lift_at", "clock"), [(99 * DAY, -DAY), (-2 * DAY, -3 * DAY)], ids=["a future lift", "a clock that is behind"]
 )

@@ -39,6 +39,7 @@ def test_a_grant_counts_only_when_it_is_listed_and_decided(scene):
     assert scene.outcome(change).outcome is Outcome.IN_FORCE
 
 
+@pytest.mark.slow
 def test_a_narrower_grant_ends_the_wider_one_for_ever(scene):
     wide = scene.listed()
     first = scene.committee.ledger.contents[max(scene.committee.ledger.contents)]
@@ -69,6 +70,7 @@ def test_grants_end_with_their_data_sets_name(scene, digest):
     scene.serves(scene.listed())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("own", "other", "overlap"),
     [
@@ -142,6 +144,7 @@ def test_leaves_that_are_not_in_the_checkpoint_are_not_read(scene):
     assert scene.node.reader.read == log.size - 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["revoked", "narrowed", "data removed"])
 def test_a_reset_disk_reads_the_revocation_again(scene, tmp_path, end):
     grant, committee = scene.listed(), scene.committee
@@ -156,6 +159,7 @@ def test_a_reset_disk_reads_the_revocation_again(scene, tmp_path, end):
     scene.refuses(scene.hidden(grant, committee.ledger, [scene.second, scene.third]), "REVOKED")
 
 
+@pytest.mark.slow
 def test_a_fork_that_hides_a_revocation_from_a_reset_disk_ends(scene, tmp_path):
     grant, committee = scene.listed(not_after=gate.START + 9 * 86400), scene.committee
     yesterday = scene.snapshot(tmp_path / "yesterday")
@@ -180,6 +184,7 @@ def offers(node):
     return [content for each in node.changes.offers for content in each()]
 
 
+@pytest.mark.slow
 def test_grants_of_the_older_release_survive_a_lost_list_and_so_do_their_revocations(scene):
     committee = scene.committee
     forget_revocations(scene)
@@ -259,6 +264,7 @@ def test_a_name_is_read_from_a_current_quorum_that_knows_what_the_caller_saw(sce
 # -- lists of the older release ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_an_honest_list_is_not_complete_through_what_a_fork_has(scene):
     committee, entry = scene.committee, f"hospital/{Grant.peek(scene.old_revoked).id}"
     forget_revocations(scene)

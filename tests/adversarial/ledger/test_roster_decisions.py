@@ -45,8 +45,10 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["five", "older_five", "three"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("upgrade", [False, True], ids=["a later roster", "the first one with an oldest release"])
 def test_a_withheld_roster_with_a_witness_gives_no_second_history(older_five, upgrade):
     committee = older_five
@@ -115,6 +117,7 @@ def test_witnesses_alone_do_not_introduce_a_new_custodian(three):
     assert "se-1" in serving(three)
 
 
+@pytest.mark.quick
 def test_a_new_custodian_that_has_learnt_the_earlier_rosters_still_needs_the_others(three):
     witnesses = (add_witness(three),)
     next_roster(three, witnesses=witnesses)
@@ -136,6 +139,7 @@ def test_a_new_custodian_that_has_learnt_the_earlier_rosters_still_needs_the_oth
     assert "se-1" in serving(three)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("change", [{"replace": "no-1"}, {"remove": "no-1"}], ids=["replaced", "removed"])
 def test_without_a_lost_custodian_each_remaining_one_needs_its_operator_and_the_others(three, change):
     three.close()
@@ -162,6 +166,7 @@ def test_no_approval_is_needed_if_the_remaining_custodians_can_decide(five):
     assert not asked(five.nodes["ch-1"], "lost-custodian")
 
 
+@pytest.mark.quick
 def test_no_approval_replaces_the_old_witnesses(three):
     next_roster(three, witnesses=(add_witness(three),))
     vouch(three)
@@ -244,6 +249,7 @@ def test_a_custodian_that_starts_from_an_older_copy_says_so_and_catches_up(three
 # -- the ledger and the folder -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_a_custodian_installs_the_ledgers_roster_when_its_operator_has_approved(three):
     roster, envelope = with_new_operator(three)
     three.ledger.enter(envelope)
@@ -257,6 +263,7 @@ def test_a_custodian_installs_the_ledgers_roster_when_its_operator_has_approved(
     assert (three.open("ch-1").roster, three.open("is-1").roster) == (roster, three.roster)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("fault", ["removed", "early", "expired"])
 def test_a_custodian_does_not_ask_to_install_a_roster_with_which_it_could_not_start(three, fault):
     now, (me, *others) = three.clock.now, three.roster.custodians

@@ -11,6 +11,8 @@ from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transitions import DAY, approve, continue_log, vouch, withhold_decisions
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def scene(tmp_path):

@@ -28,6 +28,8 @@ from tests.support.custodian import (
 )
 from tests.support.vendor import bulletin, reference_json
 
+pytestmark = pytest.mark.slow
+
 NAME = "ch-1"
 
 

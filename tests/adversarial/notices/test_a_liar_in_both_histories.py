@@ -25,6 +25,7 @@ from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import DAY, vouch
 
 __all__ = ["own"]
+pytestmark = pytest.mark.slow
 
 
 def call_it_kept(monkeypatch, committee):

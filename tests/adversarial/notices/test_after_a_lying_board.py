@@ -15,6 +15,7 @@ from tests.support.boards.founded import founded, scene
 from tests.support.boards.hostile_operator import next_members
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

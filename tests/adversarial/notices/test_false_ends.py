@@ -21,6 +21,8 @@ from tests.support.scenes.outlook import World
 from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import vouch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["transfer", "send"])

@@ -10,6 +10,7 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD
 
 __all__ = ["owners"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

@@ -24,6 +24,7 @@ def test_a_false_port_with_a_leading_zero_ends_with_the_lie(scene, monkeypatch):
     assert address_in(profile) == scene.request("main").text("address")
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("flood_first", [False, True])
 def test_a_flood_does_not_make_an_operator_forget_its_refusal(scene, flood_first):

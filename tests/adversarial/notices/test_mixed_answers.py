@@ -17,6 +17,8 @@ from tests.support.cluster import KEY, eventually
 from tests.support.lies.scenes.data_sets import as_other, requested
 from tests.support.lies.stage import Person, open_stage
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory):

@@ -18,6 +18,7 @@ from tests.support.scenes import transitions as t
 from tests.support.scenes.changes import ask, enter, owners_change, show
 
 __all__ = ["committee"]
+pytestmark = pytest.mark.slow
 
 DAY = 86400
 

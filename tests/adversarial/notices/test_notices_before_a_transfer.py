@@ -18,6 +18,7 @@ from tests.support.scenes.transfers import PERIOD
 from tests.support.scenes.transitions import DAY
 
 __all__ = ["s"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

@@ -20,6 +20,8 @@ from tests.support.scenes import transitions as t
 from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transitions import DAY
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=[3, 5])
 def c(request, tmp_path):

@@ -13,6 +13,7 @@ from tests.support.keys.invented_epochs import worker_of
 from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def nested(message, depth):

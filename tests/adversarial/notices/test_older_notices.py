@@ -22,6 +22,7 @@ from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import vouch
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def after_the_schedule(committee):

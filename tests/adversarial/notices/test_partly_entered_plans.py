@@ -6,6 +6,8 @@ import time
 from dataclasses import replace
 from types import SimpleNamespace
 
+import pytest
+
 import keyquorum.cli
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
@@ -21,6 +23,7 @@ from tests.support.rights.sessions import session_of
 from tests.support.rights.successors import local
 
 __all__ = ["founded", "local", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def sign_policy(scene, *custodians):

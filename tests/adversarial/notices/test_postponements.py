@@ -21,6 +21,7 @@ from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.transitions import DAY
 
 __all__ = ["committee"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

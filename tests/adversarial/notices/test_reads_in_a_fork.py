@@ -23,6 +23,7 @@ from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import DAY, vouch
 
 __all__ = ["own"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

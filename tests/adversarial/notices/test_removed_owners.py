@@ -22,6 +22,7 @@ from tests.support.scenes.transfers import DocumentReview
 from tests.support.scenes.transitions import DAY
 
 __all__ = ["s"]
+pytestmark = pytest.mark.slow
 
 
 def restore(c, name):

@@ -14,6 +14,7 @@ from tests.support.scenes.changes import enter, show
 from tests.support.scenes.transitions import knowing_decided, serving, vouch
 
 __all__ = ["committee"]
+pytestmark = pytest.mark.slow
 
 RETAIN = 6 * 3600
 

@@ -23,6 +23,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["cluster", "committee", "scene"]
+pytestmark = pytest.mark.slow
 
 OLD = "a" * 64
 
@@ -82,6 +83,7 @@ def test_an_undecided_list_starts_no_grant_that_the_decided_one_refuses(scene, d
     scene.serves(grant)
 
 
+@pytest.mark.quick
 def test_a_replacement_gets_seeds_only_when_its_roster_is_decided(committee):
     *givers, target = committee.ids
     committee.close()

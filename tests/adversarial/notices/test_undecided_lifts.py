@@ -19,6 +19,7 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.transitions import knowing_decided, withhold_decisions
 
 __all__ = ["cluster", "own", "world"]
+pytestmark = pytest.mark.slow
 
 OLD = "a" * 64
 

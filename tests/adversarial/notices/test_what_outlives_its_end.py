@@ -25,6 +25,7 @@ from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import enter
 
 __all__ = ["folder", "owners", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 HOOK = b"#!/bin/sh\n"
 

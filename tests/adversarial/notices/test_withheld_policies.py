@@ -20,6 +20,7 @@ from tests.support.scenes import changes
 from tests.support.scenes.transitions import next_roster, successor, vouch
 
 __all__ = ["cluster", "founded", "scene"]
+pytestmark = pytest.mark.slow
 
 ALL, OTHERS = ("ch-1", "is-1", "no-1"), ("is-1", "no-1")
 
@@ -53,6 +54,7 @@ def strict(cluster, request):
     return made
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 def test_a_returned_custodian_serves_no_replaced_policy(cluster, strict):
     digest = peek_bulletin(strict).digest

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from keyquorum_core.ceremony.plan import PLAN_TYPE
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import sign_many
@@ -14,6 +16,7 @@ from tests.support.keys.lying_custodians import LIAR, NO, destroy, four, refuses
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["four", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def left_by_a_removed_operator(scene, kind):

@@ -16,6 +16,8 @@ from tests.support.custodian import THREE, build_committee, new_roster
 from tests.support.logs.monitors import NINE
 from tests.support.logs.witnesses import Scene, outcomes
 
+pytestmark = pytest.mark.slow
+
 EIGHT_OR_TWO = {"any_of": [{"at_least": 8}, {"at_least": 2, "of": ["no-1", "se-1"]}]}
 
 

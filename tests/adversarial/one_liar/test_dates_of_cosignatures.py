@@ -13,6 +13,8 @@ from tests.support.custodian import THREE, build_committee
 from tests.support.logs.monitors import NINE
 from tests.support.logs.witnesses import Scene, outcomes
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def beside_a_liar(folder, custodians, needed, shift, max_age=600):

@@ -24,6 +24,7 @@ from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.transitions import DAY, vouch
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def upgrade(scene):

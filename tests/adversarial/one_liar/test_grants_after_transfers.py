@@ -30,6 +30,7 @@ from tests.support.rights.transfers import AlicesService
 from tests.support.scenes.changes import enter, owners_change
 
 __all__ = ["dora", "heir", "local", "owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 def granted_service(local, **limits):
@@ -38,7 +39,7 @@ def granted_service(local, **limits):
     return service
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["handed over", "handed over and revoked", "recovered"])
 def test_a_service_does_not_keep_a_grant_to_its_retired_identity(local, how):
     alice, service, gate = local.committee.owner, granted_service(local), local.node.gate

@@ -15,6 +15,7 @@ from tests.support.rights.successors import local
 from tests.support.rights.transfers import adds_grant
 
 __all__ = ["local"]
+pytestmark = pytest.mark.slow
 
 
 async def push(listing, header, _):
@@ -30,7 +31,7 @@ async def revoke(listing, _, grant_id):
         await listing.end(report, [grant_id], "the grant")
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", [push, remove, revoke])
 def test_a_command_covers_the_transfer_or_fails(local, command):
     adds_grant(local, local.hospital, local.hospital)

@@ -20,6 +20,7 @@ from tests.support.lies import liar
 from tests.support.rights.services import owners
 
 __all__ = ["guarded", "owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 class DeniesOwners(liar.Liar):

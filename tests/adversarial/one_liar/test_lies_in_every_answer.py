@@ -21,6 +21,8 @@ from tests.support.lies.custodian.processes import LIAR, REHEARSAL, Script
 from tests.support.lies.custodian.uses import USES, furnish
 from tests.support.lies.stage import Person, open_stage
 
+pytestmark = pytest.mark.slow
+
 SHARE, STATEMENT = "Custodian/Release:share", "LedgerCopies/State.statement.signed.json"
 ALWAYS = [
     ("job", "Custodian/GetWindow.statement garbled"),

@@ -20,6 +20,7 @@ from tests.support.boards.hostile_operator import next_members, post, stated
 from tests.support.boards.misleading_documents import RULE, SAME, cosigned, edited_policy, in_use, permits
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 SANCTIONS = "sanctions-list"
 

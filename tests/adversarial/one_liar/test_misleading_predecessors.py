@@ -19,6 +19,7 @@ from tests.support.boards.misleading_documents import RULE, SAME, cosigned, edit
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def revoke(scene, target, slot):

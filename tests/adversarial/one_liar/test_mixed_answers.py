@@ -28,6 +28,7 @@ from tests.support.scenes.changes import owners_change
 from tests.support.scenes.gate import START
 
 __all__ = ["dora", "heir", "local", "owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 def accepting_routes(quorums, keys, header):

@@ -32,6 +32,7 @@ from tests.support.rights.successors import dora, heir
 from tests.support.rights.teams import own
 
 __all__ = ["dora", "heir", "own", "owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 async def test_a_request_is_not_for_an_heirs_other_name(owners, dora, heir, monkeypatch, tmp_path):
@@ -97,6 +98,7 @@ async def test_a_member_reads_no_data_of_an_heirs_other_name(owners, heir, monke
     assert "DELEGATION" in refusal
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("use", ["job", "result", "job key"])
 def test_a_delegation_opens_nothing_of_another_name(own, use):

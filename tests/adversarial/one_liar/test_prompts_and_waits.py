@@ -27,6 +27,7 @@ from tests.support.scenes.changes import enter, signed_statements
 from tests.support.scenes.transfers import PERIOD
 
 __all__ = ["founded", "owners", "scene", "theft"]
+pytestmark = pytest.mark.slow
 
 TERMINAL = Mock(stdin=Mock(isatty=lambda: True))
 

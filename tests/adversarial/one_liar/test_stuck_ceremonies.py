@@ -4,6 +4,8 @@ import shutil
 import time
 from unittest.mock import AsyncMock
 
+import pytest
+
 from keyquorum_coordinator.ceremonies import driver
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -19,6 +21,7 @@ from tests.support.keys.lying_custodians import LIAR, NO, destroy, four, refuses
 from tests.support.scenes.ceremony_scene import open_scene, refusal
 
 __all__ = ["four", "older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def still_open(scene):

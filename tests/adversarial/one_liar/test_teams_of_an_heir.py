@@ -5,6 +5,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
+import pytest
+
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.small.epochs import Epochs
@@ -32,6 +34,7 @@ from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.gate import START
 
 __all__ = ["dora", "heir", "local", "owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_worker_enforces_a_grant_between_an_heirs_names(local):

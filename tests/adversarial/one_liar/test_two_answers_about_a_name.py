@@ -25,6 +25,7 @@ from tests.support.scenes.gate import START
 from tests.support.scenes.transitions import vouch
 
 __all__ = ["local"]
+pytestmark = pytest.mark.slow
 
 
 def forged(local):
@@ -63,6 +64,7 @@ def test_a_stale_quorum_does_not_hide_which_team_has_listed_a_data_set(local, mo
     refused(Reason.DIGEST, asyncio.run, Store(session).meant("scans"))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_false", [True, False])
 def test_a_list_warns_of_a_name_that_another_team_has_given(local, caplog, is_false):
     header, change = forged(local)

@@ -6,6 +6,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
+import pytest
+
 from keyquorum.cluster.heirs import is_own
 from keyquorum.data import storage_methods
 from keyquorum.data.listing import Listing
@@ -26,6 +28,7 @@ from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.transitions import vouch
 
 __all__ = ["local"]
+pytestmark = pytest.mark.slow
 
 
 def second_chain(scene, lost):

@@ -26,6 +26,7 @@ from tests.support.rights.approvals import shared
 from tests.support.scenes import gate
 
 __all__ = ["asking", "founded", "scene", "shared"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_cosigner_is_told_that_a_list_cancels_two_withheld_ones(scene, monkeypatch):

@@ -26,6 +26,7 @@ from tests.support.scenes.gate import START
 from tests.support.scenes.transitions import vouch
 
 __all__ = ["dora", "heir", "local", "owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 def hidden_transfer(local):

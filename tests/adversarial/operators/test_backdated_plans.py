@@ -13,6 +13,7 @@ from tests.support.keys.one_holder import everywhere, finish, scene
 from tests.support.scenes.gate import START, Clock
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 DAY = 86400
 

@@ -20,6 +20,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD, Scene
 
+pytestmark = pytest.mark.slow
+
 PERSON = st.integers(0, 2)
 HIDDEN = st.sampled_from([0, 0, 0, 1, 3])
 """From how many custodians the coordinator withholds a request."""

@@ -10,6 +10,7 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.transitions import continue_log, next_roster, vouch
 
 __all__ = ["world"]
+pytestmark = pytest.mark.slow
 
 
 def lose(world, content):

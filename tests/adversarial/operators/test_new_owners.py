@@ -16,6 +16,7 @@ from tests.support.boards.founded import founded, owners_at, scene
 from tests.support.boards.hostile_operator import SAME, held_back, listed
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_list_is_held_back_until_its_new_owner_is_served(scene):

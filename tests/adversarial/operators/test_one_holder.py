@@ -11,6 +11,7 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_former_heir_gets_no_epoch_that_an_added_owner_has_had_since(scene):

@@ -28,6 +28,7 @@ from tests.support.boards.hostile_operator import SAME, next_members, next_roste
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def mutations(value):

@@ -20,6 +20,8 @@ from tests.support.keys.notices import counted
 from tests.support.scenes import transfers
 from tests.support.scenes.changes import acceptance, enter
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def mode():
@@ -233,6 +235,7 @@ def test_a_server_notices_a_third_identity_while_the_coordinator_is_silent(scene
     assert [len(each.waiting.offers()) for each in scene.committee.nodes.values()] == [0, 1, 1]
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @modes
 def test_no_transfer_is_counted_while_the_last_listed_owner_could_return(scene):

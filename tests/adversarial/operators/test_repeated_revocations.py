@@ -10,6 +10,7 @@ from tests.support.boards.hostile_operator import ALICE, JOB, SAME, post, stated
 from tests.support.boards.revocations import in_use, run
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

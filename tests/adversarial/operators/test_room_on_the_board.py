@@ -23,6 +23,7 @@ from tests.support.boards.hostile_operator import next_members, next_roster, rem
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def of_size(scene, size):

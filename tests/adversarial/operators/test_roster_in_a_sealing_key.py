@@ -18,6 +18,8 @@ from tests.support.jobs.older_results import Site
 from tests.support.scenes import transitions as t
 from tests.support.scenes.changes import enter, let_ledger_decide
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", ["witness", "log"])

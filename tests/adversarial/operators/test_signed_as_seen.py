@@ -10,7 +10,7 @@ from tests.support.lies.stage import Person, open_stage
 
 __all__ = ["cluster"]
 
-pytestmark = pytest.mark.timeout(200)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
 
 
 def test_an_order_shows_what_it_changes_of_the_key(cluster):

@@ -15,6 +15,7 @@ from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter
 
 __all__ = ["cluster", "world"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

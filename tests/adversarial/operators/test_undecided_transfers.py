@@ -15,6 +15,8 @@ from tests.support.rights.sessions import client
 from tests.support.scenes import transfers
 from tests.support.scenes.changes import enter
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def made(tmp_path):

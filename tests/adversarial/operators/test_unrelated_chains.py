@@ -22,6 +22,7 @@ from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transfers import PERIOD
 
 __all__ = ["scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 def doras(scene, count):

@@ -20,6 +20,7 @@ from tests.support.boards.hostile_operator import ALICE, JOB, SAME, next_members
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def hide(scene, first):

@@ -18,6 +18,7 @@ from tests.support.boards.founded import founded, key_of, scene, stated_by
 from tests.support.boards.hostile_operator import next_members, post, two_lists
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def document(body):

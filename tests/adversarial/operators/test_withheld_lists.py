@@ -3,6 +3,8 @@
 import time
 from dataclasses import replace
 
+import pytest
+
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from tests.support.boards import founded as hidden
@@ -12,6 +14,7 @@ from tests.support.boards.replaced_keys import theft
 from tests.support.boards.revocations import in_use, run
 
 __all__ = ["founded", "scene", "theft"]
+pytestmark = pytest.mark.slow
 BOTH = ("olga", "quinn")
 
 

@@ -24,6 +24,7 @@ from tests.support.scenes import transfers
 from tests.support.scenes.changes import ask, enter
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def hide(scene, folder):
@@ -90,6 +91,7 @@ def test_an_unknown_member_in_a_request_holds_no_list_back(scene):
         assert (held(scene), "bob" in owners_at(scene)) == ((), True)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("lies", [False, True])
 def test_the_gate_refuses_a_removed_owner_that_was_added_by_hand(tmp_path, monkeypatch, lies):

@@ -35,6 +35,8 @@ from tests.support.samples.data_files import data_key
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.transfers import Scene
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 VECTORS = json.loads((ROOT / "docs/spec/vectors/file-ids.json").read_text())
 OLD, NEW = (data_key(epoch, cluster="demo", owner="hospital", key_id="key-1") for epoch in (1, 2))

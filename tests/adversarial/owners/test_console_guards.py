@@ -16,6 +16,8 @@ from tests.support.client_world import PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving, unreachable
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
 
+pytestmark = pytest.mark.slow
+
 MARKUP = '"><i>`<i>`\u202e'
 
 

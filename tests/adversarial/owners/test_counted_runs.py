@@ -43,6 +43,7 @@ def reason(node, request):
     return caught.value.reason
 
 
+@pytest.mark.slow
 def test_custodians_that_never_served_the_grant_refuse_a_run_too_many(scene):
     grant, nodes = limited(scene, 2), scene.committee.nodes
     for names in (("ch-1", "de-1", "se-1"), ("de-1", "se-1", "ch-1")):
@@ -56,6 +57,7 @@ def test_a_run_outside_the_ledger_gets_nothing(scene):
     scene.refuses(ask(scene, limited(scene, 1)), "LEDGER_UNWITNESSED", "runs")
 
 
+@pytest.mark.slow
 def test_renewals_and_repeated_leaves_are_one_run(scene):
     grant, job = limited(scene, 2), scene.job()
     first = enter(scene, enter(scene, ask(scene, grant, job)))

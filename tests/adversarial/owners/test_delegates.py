@@ -87,6 +87,7 @@ def test_a_withdrawn_or_dropped_delegation_never_comes_back(team):
     team.refuses(team.asks(team.alice), "DELEGATION", "delegate")
 
 
+@pytest.mark.slow
 def test_a_delegation_ends_at_its_date(own):
     own.delegate(own.person())
     own.committee.clock.now = NOW + 900
@@ -129,6 +130,7 @@ def test_the_ledger_and_the_policy_see_who_acted(team):
         assert (facts["owner"], facts["delegate"], facts["delegate_issuer"]) == ("hospital", *seen)
 
 
+@pytest.mark.slow
 def test_the_manuals_policy_keeps_workloads_out_and_lets_members_in(own):
     manual = (Path(__file__).parents[3] / "docs/guides/owner/teams.md").read_text()
     forbid = re.search(r"```cedar\n(.*?)```", manual, re.DOTALL)[1]
@@ -139,6 +141,7 @@ def test_the_manuals_policy_keeps_workloads_out_and_lets_members_in(own):
     own.refuses(own.asks(own.workload(), classification="payroll"), "POLICY", "policy")
 
 
+@pytest.mark.slow
 def test_neither_a_member_nor_its_team_approves_the_members_request(own, tmp_path):
     people = {
         "alice": own.alice.identity,
@@ -251,6 +254,7 @@ def lists_alice(team, request):
     return team.operators_sign("members", {"owner alice": request})
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "removal", ["by hand", "from the list", "her name is reused", "another has joined", "another has joined unseen"]
@@ -295,6 +299,7 @@ def test_a_member_releases_an_epoch_unless_a_running_custodian_knows_of_her_remo
     assert needs(own) == []
 
 
+@pytest.mark.slow
 def test_a_member_whose_revocation_an_admin_has_installed_releases_no_epoch(own):
     own.delegate(own.person())
     enter(own.committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
@@ -303,6 +308,7 @@ def test_a_member_whose_revocation_an_admin_has_installed_releases_no_epoch(own)
     assert needs(own) == [(1, 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["removed", "revoked", "no longer delegated", "withdrawn"])
 @pytest.mark.parametrize("repeated", [False, True], ids=["not repeated", "just before it is repeated"])
@@ -323,6 +329,7 @@ def test_a_member_whose_end_a_continuation_has_left_out_releases_no_epoch(own, h
     assert needs(own) == []
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("entered", ["after its end", "after its end, in a new log", "in time, but read later"])
 def test_a_member_releases_an_epoch_only_before_its_delegation_ends(own, entered):
@@ -480,6 +487,7 @@ def test_an_issuers_old_key_ends_at_once_and_its_new_key_waits_for_the_review(ow
     assert "do not list" in own.refuses(own.asks(own.workload()), "TOKEN", "delegate").message
 
 
+@pytest.mark.slow
 def test_a_members_push_voids_a_withheld_removal_and_keeps_the_grants(own):
     own.delegate(own.person("store"))
     grant = ListedGrant.of(Grant.peek(own.grant()))

@@ -6,11 +6,15 @@ import io
 import sys
 from pathlib import Path
 
+import pytest
+
 from keyquorum.data.encryption import read_header
 from keyquorum_core.job.data_file import PREAMBLE_BYTES
 from tests.support import forked
 from tests.support.faults.dying_rewrap import ORIGINAL, SEALED
 from tests.support.samples.data_files import data_key
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 PLAINTEXT = bytes(range(256)) * 10_000

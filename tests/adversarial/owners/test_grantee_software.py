@@ -16,6 +16,7 @@ from tests.support.machines.platforms import run_on
 from tests.support.software import wheel, write
 
 __all__ = ["bench", "folder"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

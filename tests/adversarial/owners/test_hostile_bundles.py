@@ -25,6 +25,8 @@ from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.fakes.fake_worker_service import FakeCluster, FakeJob
 
+pytestmark = pytest.mark.slow
+
 MAIN = b"print('THIS RAN')"
 
 

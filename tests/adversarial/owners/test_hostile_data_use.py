@@ -230,6 +230,7 @@ def test_a_grant_ends_when_the_datas_owner_is_revoked(scene, monkeypatch):
     scene.refuses(scene.request(), "REVOKED")
 
 
+@pytest.mark.slow
 def test_data_of_a_withheld_epoch_is_not_opened_for_a_job_of_a_later_one(tmp_path, monkeypatch):
     scene = Scene(tmp_path, FIVE[:3], 2)
     try:
@@ -250,6 +251,7 @@ def test_policies_see_the_classification_of_the_data_whatever_the_job_says(scene
     assert scene.node.gate.release(scene.request(scene.sealed(classification="research")))
 
 
+@pytest.mark.slow
 def test_a_retired_epoch_opens_data_until_it_is_destroyed_but_takes_none(scene):
     committee = scene.committee
     committee.generate("old", policy=KeyPolicy(retain_seconds=0))

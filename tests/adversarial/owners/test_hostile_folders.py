@@ -130,6 +130,7 @@ def test_programs_that_are_started_get_no_passphrase(tmp_path, monkeypatch, name
         assert "the-owners-secret" not in seen
 
 
+@pytest.mark.slow
 def test_no_part_that_holds_a_passphrase_starts_a_process_with_its_own_environment():
     starts = {f"subprocess.{each}" for each in ("run", "Popen", "call", "check_call", "check_output")}
     starts |= {"os.system", "os.popen", "asyncio.create_subprocess_exec", "asyncio.create_subprocess_shell"}

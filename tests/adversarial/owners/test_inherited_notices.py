@@ -17,6 +17,8 @@ from tests.support.keys.notices import counted
 from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD, Scene
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def scene(tmp_path):
@@ -49,6 +51,7 @@ def test_a_file_counts_once_when_its_owner_becomes_known(scene):
     assert counted(scene) == [("hospital", 1)]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("by_operators", [False, True])
 def test_an_heir_ends_what_was_registered_while_the_owner_was_unknown(scene, by_operators):
     registers_while_unknown(scene)
@@ -123,6 +126,7 @@ def test_a_waiting_release_ends_with_its_signers_retirement(scene, retired):
     assert counted(scene) == ([("hospital", 1)] if retired else [])
 
 
+@pytest.mark.quick
 def test_no_period_ends_under_a_revoked_roster(scene):
     scene.announce(by_operators=True)
     scene.passes(PERIOD)

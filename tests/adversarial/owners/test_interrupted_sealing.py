@@ -20,6 +20,8 @@ from keyquorum_core.job.artifact import DecryptingReader, ciphertext_size
 from tests.support.custodian import PASSPHRASE, save_keys
 from tests.support.samples.signed_vectors import load
 
+pytestmark = pytest.mark.slow
+
 SIZE = 100 << 30
 SUITE = "MLKEM768_X25519"
 PRODUCER = """

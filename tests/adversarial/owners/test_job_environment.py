@@ -34,6 +34,7 @@ from tests.support.software import (
 )
 
 __all__ = ["bench", "folder"]
+pytestmark = pytest.mark.slow
 
 CAT, LN = Path("/bin/cat").read_bytes(), Path("/bin/ln").read_bytes()
 IN_IMAGE = 'image = "image.tar"\nentrypoint = "sh run.sh"\n'

@@ -12,7 +12,10 @@ from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import choose_user
 from tests.support.cluster import eventually
 
-pytestmark = pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces"),
+]
 
 REACH = """
 import os, pathlib, socket, time

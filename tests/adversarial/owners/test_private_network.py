@@ -21,6 +21,8 @@ from tests.support.machines import platforms
 from tests.support.machines.lan import Lan
 from tests.support.machines.ranks_on_lan import ask_all, connect, run_all, started
 
+pytestmark = pytest.mark.slow
+
 KEY = secrets.token_bytes(32)
 EXCHANGE = """
     import os, socket, time

@@ -51,6 +51,7 @@ from tests.support.scenes.transitions import (
 from tests.support.vendor import MEASUREMENT
 
 __all__ = ["scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 # -- the waiting period ------------------------------------------------------------------------------------------------
@@ -80,6 +81,7 @@ def test_each_custodian_counts_from_the_decision_and_across_restarts(scene):
     assert (scene.offers(), scene.node.waiting.warnings()) == ([], [])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("by_operators", [False, True])
 def test_a_transfer_waits_until_the_heirs_acceptance_is_decided(scene, by_operators):
     committee, content = scene.committee, scene.announce(by_operators=by_operators, entered=False)
@@ -147,6 +149,7 @@ def test_what_custodians_signed_counts_for_nothing_after_a_cancellation(scene, h
     assert (len(kept), scene.offers(), scene.asks(scene.heir, scene.header)) == (3, [], Reason.SIGNATURE)
 
 
+@pytest.mark.quick
 def test_a_custodian_does_not_end_a_period_while_it_is_cut_off_or_its_clock_went_back(scene):
     scene.announce()
     scene.committee.clock.now += 2 * 86400
@@ -166,6 +169,7 @@ def test_a_revocation_by_hand_stops_a_transfer_that_the_coordinator_protects(sce
     assert "does not agree: the operators revoked this owner" in scene.node.waiting.warnings()[0]
 
 
+@pytest.mark.quick
 def test_custodians_count_only_for_names_that_they_can_vouch_for(scene):
     stranger = replace(scene.hospital, identity=Identity.generate())
     scene.announce(stranger)
@@ -182,6 +186,7 @@ def test_custodians_count_only_for_names_that_they_can_vouch_for(scene):
 # -- the heir ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_an_heir_gets_data_keys_and_grants_also_when_the_owner_is_removed_and_revoked(scene):
     grant = scene.listed()
     scene.announce()
@@ -204,6 +209,7 @@ def test_an_heir_gets_data_keys_and_grants_also_when_the_owner_is_removed_and_re
     assert (scene.uses(own), scene.asks(scene.heir)) == (Reason.REVOKED, Reason.REVOKED)
 
 
+@pytest.mark.quick
 def test_a_retired_identity_changes_nothing_and_what_it_could_backdate_ends(scene):
     grant = scene.listed(header=scene.recoverable, review_outputs=scene.hospital.recipient.public)
     assert (scene.uses(scene.old_grant), scene.uses(grant, scene.recoverable)) == ("ok", "ok")
@@ -221,6 +227,7 @@ def test_a_revoked_owner_cannot_end_its_grants_for_good(scene):
     assert (scene.uses(grant), scene.node.changes.index_of(name_of(withdrawal).digest)) == (Reason.REVOKED, None)
 
 
+@pytest.mark.quick
 def test_a_name_follows_its_heirs_heir_and_no_later_owner_of_the_heirs_name(scene):
     carol = scene.admit("carol")
     scene.transfer()
@@ -230,6 +237,7 @@ def test_a_name_follows_its_heirs_heir_and_no_later_owner_of_the_heirs_name(scen
     assert scene.asks(replace(scene.admit("carol"), name="hospital")) is Reason.UNKNOWN_OWNER
 
 
+@pytest.mark.quick
 def test_only_a_listed_service_outlasts_its_owner(scene):
     committee, alice = scene.committee, scene.committee.owner
 
@@ -256,6 +264,7 @@ def test_only_a_listed_service_outlasts_its_owner(scene):
 # -- the operators -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_operators_pass_on_only_what_a_keys_policy_allowed_before(scene):
     stolen = scene.listed(header=scene.recoverable)
     enter(scene.committee, scene.revocation(scene.hospital))
@@ -309,6 +318,7 @@ def test_the_first_holder_of_a_name_gets_no_keys_of_a_later_one(scene):
     assert scene.asks(scene.member("aa", stolen), key_id="key-3") is Reason.POLICY
 
 
+@pytest.mark.quick
 def test_an_old_transfer_does_not_take_the_name_from_its_next_holder(scene):
     scene.announce(scene.member("aa"), name="dora")
     scene.passes(PERIOD)
@@ -320,6 +330,7 @@ def test_an_old_transfer_does_not_take_the_name_from_its_next_holder(scene):
     assert scene.asks(dora, key_id="key-3") == "ok"
 
 
+@pytest.mark.quick
 def test_operators_cannot_take_a_name_through_an_identity_that_never_had_it(scene):
     scene.remove("hospital")  # only until the custodians count. The hospital could not cancel this transfer
     scene.announce(replace(scene.hospital, identity=Identity.generate()), by_operators=True)
@@ -357,6 +368,7 @@ def test_strangers_changes_do_not_hide_the_warning_about_a_real_transfer(scene):
     assert "the owner's transfer of hospital" in scene.node.waiting.warnings()[0]
 
 
+@pytest.mark.quick
 def test_a_new_identity_that_an_admin_adds_opens_no_earlier_data_set(scene):
     later = scene.admit("hospital")
     assert (scene.asks(later), scene.asks(later, scene.header)) == ("ok", Reason.UNKNOWN_OWNER)
@@ -458,6 +470,7 @@ def test_an_owner_that_joins_again_keeps_its_keys_and_can_pass_them_on(scene):
     assert scene.asks(replace(scene.bob, name="dora")) == "ok"
 
 
+@pytest.mark.quick
 def test_a_new_custodian_learns_earlier_requests_from_the_board(scene):
     dora, other = (replace(scene.hospital, name="dora", identity=Identity.generate()) for _ in range(2))
     first = scene.joins(dora)
@@ -611,6 +624,7 @@ def test_an_owner_can_repeat_a_complete_transfer_that_a_new_log_lacks_but_only_t
     assert (scene.asks(replace(to, name="hospital"), scene.header) == "ok") is (heir == "bob")
 
 
+@pytest.mark.quick
 def test_a_kept_mark_still_says_that_operators_have_given_a_name_away(scene):
     committee, before = scene.committee, list(scene.committee.ledger.contents)
     own = scene.announce(entered=False)
@@ -681,6 +695,7 @@ def test_a_roster_that_is_not_installed_stops_the_transfer_of_operators_who_have
     assert bool(scene.offers()) == (how == "enough")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("how", ["replaced", "too few", "enough"])
 @pytest.mark.parametrize("by_operators", [True, False])
 def test_withheld_words_end_no_transfer_of_operators_who_have_lost_the_power(scene, how, by_operators):

@@ -91,6 +91,7 @@ async def test_a_name_does_not_pass_as_the_beginning_of_a_digest(scene):
     assert (await store.get(f"sha256:{scene.header.digest}")).header == scene.header
 
 
+@pytest.mark.slow
 def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_path, monkeypatch):
     monkeypatch.setattr(Store, "remove", AsyncMock())
     scene = Scene(tmp_path / "cluster")
@@ -105,6 +106,7 @@ def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_p
         scene.committee.close()
 
 
+@pytest.mark.slow
 def test_an_heirs_push_takes_the_name_from_the_inherited_data_set(tmp_path, monkeypatch):
     """An honest coordinator would refuse the push. This one takes it, and later sends the inherited data set."""
     monkeypatch.setattr("keyquorum.data.storage_methods.rewrap_header", AsyncMock(side_effect=AssertionError))

@@ -22,6 +22,7 @@ from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import enter_offers, vouch
 
 __all__ = ["cluster", "committee", "five"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(("has_read_it", "reason"), [(True, Reason.ROSTER), (False, Reason.LEDGER_UNWITNESSED)])
@@ -77,6 +78,7 @@ def test_a_custodian_names_no_revoked_owner(cluster):
     assert stated() == ""
 
 
+@pytest.mark.quick
 def test_a_custodian_warns_of_an_approved_erasure_until_it_is_cancelled(committee):
     destroy, node = Destroy(committee, "key-1", 1).approve(), committee.nodes["ch-1"]
     committee.clock.now += 7 * DAY
@@ -160,6 +162,7 @@ def test_a_revoked_policy_and_an_expired_list_stop_no_repair(five):
     Rebuild(five, "key-1", 1, "no-1", ordered_by=OrderedBy.POLICY).propose_one("ch-1")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("target", ["roster", "policy"])
 def test_what_is_revoked_permits_no_rotation_and_no_erasure(committee, target):
     make, destroy = Make.rotate(committee, "key-1").deliver(), Destroy(committee, "key-1", 1).approve()

@@ -4,6 +4,8 @@ import hashlib
 import secrets
 from dataclasses import replace
 
+import pytest
+
 from keyquorum.admin.status.ends import calendar_of
 from keyquorum.admin.status.stated import Stated
 from keyquorum_core.changes.agreement import Statements
@@ -17,6 +19,7 @@ from tests.support.keys.epochs import DAY, five
 from tests.support.scenes.changes import enter
 
 __all__ = ["five"]
+pytestmark = pytest.mark.slow
 
 
 def stated(committee, names, liars=()):

@@ -11,6 +11,8 @@ from keyquorum_core.errors import Reason
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 
 def seize(committee, make):
     """Try every key that custodians keep on every recorded part, and check that the ceremony's keys are gone."""

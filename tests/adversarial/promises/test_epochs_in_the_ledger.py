@@ -45,11 +45,13 @@ from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import next_roster
 
 __all__ = ["committee", "due", "five"]
+pytestmark = pytest.mark.slow
 
 
 # -- rotations ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("coordinator", ["omits the last step", "cancels", "restarts the custodians"])
 def test_a_certificate_in_the_ledger_rotates_the_key_whatever_the_coordinator_does(committee, coordinator):
     make = Make.rotate(committee, "key-1").confirm()
@@ -67,6 +69,7 @@ def test_a_certificate_in_the_ledger_rotates_the_key_whatever_the_coordinator_do
     assert key_request(committee, 2, new_data=True)
 
 
+@pytest.mark.quick
 def test_the_leaf_retires_at_once_and_the_new_epoch_waits_for_the_decision(committee):
     make = Make.rotate(committee, "key-1").confirm()
     refused(Reason.LEDGER_UNWITNESSED, make.activate_one, "ch-1")
@@ -133,6 +136,7 @@ def test_a_certificate_that_was_kept_back_until_the_next_roster_is_void(committe
 # -- invented epochs ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("ledger_decides", [True, False])
 def test_a_quorum_of_an_earlier_roster_cannot_plant_an_epoch(tmp_path, ledger_decides):
     """The rule has become "3 of 3", so is-1 and no-1 are no quorum any more."""
@@ -167,6 +171,7 @@ def test_a_former_quorum_plants_no_epoch_in_a_ledger_that_has_its_roster(committ
     assert epochs(committee) == [(1, "active")]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("roster", ["an earlier one", "the present one"])
 def test_an_epoch_that_the_ledger_lacks_is_not_repaired(committee, roster):
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
@@ -180,6 +185,7 @@ def test_an_epoch_that_the_ledger_lacks_is_not_repaired(committee, roster):
 # -- notices and erasures ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("change", [REGISTER, POSTPONE])
 @pytest.mark.parametrize("cancelled", [True, False])
 def test_a_notice_after_the_consents_makes_the_erasure_void(due, change, cancelled):
@@ -336,6 +342,7 @@ def test_the_latest_possible_time_in_a_leaf_does_not_prevent_erasures(committee)
     assert epochs(committee) == [(1, "destroyed")]
 
 
+@pytest.mark.quick
 def test_the_latest_possible_time_in_a_leaf_does_not_end_a_team_for_ever(committee):
     owner, bob, now = committee.owner.identity, Identity.generate(), committee.clock.now
     who = {"owner": "alice", "identity": owner.public}

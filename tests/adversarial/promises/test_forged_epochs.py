@@ -16,6 +16,8 @@ from keyquorum_core.quorum import Quorum
 from tests.support.ceremonies import Make, refused
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 
 def forge(committee, liars, *, rule=None, epoch=2, absent=None, signers=None):
     """Forge a rotation that never happened. ``liars`` sign it, and claim that the others were absent."""

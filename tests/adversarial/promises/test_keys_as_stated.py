@@ -62,6 +62,7 @@ from tests.support.keys.live_cluster import (
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(scene, monkeypatch, tmp_path):
@@ -149,6 +150,7 @@ async def test_a_client_that_knows_the_old_epoch_moves_to_the_new_one(scene):
             assert after.epoch == 2
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("coordinator", ["honest", "takes the job", "hides the new epoch"])
 async def test_a_job_that_begins_under_the_last_known_epoch_gets_no_files_if_it_is_retired(
     scene, tmp_path, monkeypatch, coordinator

@@ -48,6 +48,7 @@ def corrupt(committee, policies):
         committee.nodes[name].epochs.active("key-1", 1).policy = policy
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lie", [SHORT, LONG], ids=["short", "long"])
 @pytest.mark.parametrize("terms", [RIGHT, None], ids=["certified", "without a certificate"])
 @pytest.mark.parametrize(("size", "liars"), [(3, ["is-1"]), (5, ["ch-1"]), (5, ["ch-2", "is-1"])])

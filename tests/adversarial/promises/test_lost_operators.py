@@ -111,6 +111,7 @@ def corrupt(committee: Committee, envelope: bytes, names: Iterable[str]) -> byte
 # -- what is promised --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_all_keys_work_again_under_new_operators_though_the_old_roster_expired(
     committee: Committee, clock: Clock, deciding: tuple[str, ...], per: LoadedKeys
 ) -> None:
@@ -175,6 +176,7 @@ def test_corrupt_custodians_and_the_coordinator_install_nobody(committee: Commit
     refusal(Reason.SIGNATURE_MISSING, committee.open, honest)
 
 
+@pytest.mark.slow
 def test_readers_cannot_see_the_waiting_period_but_a_replaced_roster_gets_no_successor_in_the_ledger(
     committee: Committee, deciding: tuple[str, ...], per: LoadedKeys
 ) -> None:

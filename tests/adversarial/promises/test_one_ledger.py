@@ -18,6 +18,8 @@ from keyquorum_core.operators.roster import IndependentWitness
 from tests.support.custodian import THREE, TWO_OF_THREE, build_committee, new_roster
 from tests.support.two_faced import TwoFaced
 
+pytestmark = pytest.mark.slow
+
 HOUR = 3600
 DAY = 86400
 FIVE = (("ch-1", "CH"), ("ch-2", "CH"), ("is-1", "IS"), ("jp-1", "JP"), ("no-1", "NO"))

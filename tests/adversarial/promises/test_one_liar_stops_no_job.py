@@ -92,6 +92,7 @@ async def named_in_a_job(cluster, tmp_path, *, chooses_right):
     return [each.values["custodian"] for each in job.records()[1] if each.event == "wrong-answer"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("chooses_right", "lie_to_worker", "named"),
     [(False, 0, [LIAR]), (True, 0, [LIAR]), (False, 1, []), (False, 2, [])],
@@ -118,6 +119,7 @@ class MovedLie(OneLiar):
         return values
 
 
+@pytest.mark.slow
 async def test_a_moved_lie_does_not_put_the_blame_on_an_honest_custodian(tmp_path):
     # The coordinator can choose who answers first.
     for order, members in enumerate(permutations(fake_worker_service.MEMBERS)):

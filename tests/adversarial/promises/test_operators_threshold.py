@@ -21,6 +21,8 @@ from tests.support.ceremonies import Destroy, Make, approve, refused
 from tests.support.custodian import equip
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=[3, 5])
 def committee(request, tmp_path):

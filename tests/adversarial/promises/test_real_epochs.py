@@ -29,6 +29,7 @@ from tests.support.keys.live_cluster import connect, fails, next_roster, older
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["older"]
+pytestmark = pytest.mark.slow
 
 
 async def test_an_earlier_quorum_cannot_choose_the_rule_or_the_lease(older, monkeypatch):

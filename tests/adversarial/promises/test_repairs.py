@@ -5,6 +5,8 @@ from __future__ import annotations
 import hashlib
 import shutil
 
+import pytest
+
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.rebuild import (
@@ -23,6 +25,8 @@ from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.custodian import new_roster
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.restoring import wreck_and_restore
+
+pytestmark = pytest.mark.slow
 
 PRESENT = ("ch-1", "ch-2", "jp-1", "no-1")
 

@@ -23,6 +23,8 @@ from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.restoring import all_say, approve, back_up, wreck_and_restore
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 

@@ -20,6 +20,8 @@ from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.keys.retired_epochs import DAY, Job, pass_time, served, stop
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=[3, 5])
 def committee(request, tmp_path):

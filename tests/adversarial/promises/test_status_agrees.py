@@ -32,6 +32,7 @@ from tests.support.scenes.releases_made import release_count
 from tests.support.vendor import MEASUREMENT, development_chip, inventory_json, reference_json
 
 __all__ = ["world"]
+pytestmark = pytest.mark.slow
 
 SEEDS = range(40 if os.environ.get("KEYQUORUM_SOAK") else 2)
 VECTORS = json.loads((Path(__file__).parents[3] / "docs/spec/vectors/outlook.json").read_text())["vectors"]
@@ -235,6 +236,7 @@ def test_a_machine_in_another_region_serves_no_service(world):
     assert [each.critical for each in prospect_findings([found], world.clock.now)] == [True]
 
 
+@pytest.mark.quick
 def test_an_owner_over_its_quota_is_refused_until_the_hour_has_passed(world):
     data = world.add_data()
     assert world.status()[data.subject.id].works
@@ -316,6 +318,7 @@ def test_the_status_agrees_after_a_transfer_and_a_revocation(world, revoked):
     require_agreement(world, revoked)
 
 
+@pytest.mark.quick
 def test_a_service_under_a_retired_epoch_outlasts_its_ledger(world):
     """No custodian has answered these services, and the new ledger lacks their first leaves."""
     early, retired = world.add_service(), world.to
@@ -359,6 +362,7 @@ def say(**verdict):
     return change
 
 
+@pytest.mark.quick
 def test_the_coordinator_cannot_replay_forge_or_hide_a_verdict(world):
     service = world.add_service()
     name, before = service.subject.id, world.answers()

@@ -34,6 +34,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["cluster", "committee", "five"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("decided_at", ["all", "only the one that is left out"])
@@ -66,6 +67,7 @@ def test_custodians_warn_until_the_new_log_has_what_they_keep(committee):
     assert node.ledger_warnings() == []
 
 
+@pytest.mark.quick
 def test_a_roster_in_the_ledger_stops_the_recovery_of_operators(committee):
     before, node = committee.roster, committee.nodes["ch-1"]
     rival = lost_operators.next_roster(committee, save_keys(committee.folder, "per", "operator"))
@@ -109,6 +111,7 @@ def test_a_custodian_signs_for_new_operators_once_its_view_is_current(committee)
     assert recovery.sign(rival) != rival
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("days", [8, 4000], ids=["the ledger is lost", "the roster has expired"])
 def test_a_stopped_custodian_signs_for_new_operators_only_if_its_admin_confirms(committee, monkeypatch, days):
     committee.close()

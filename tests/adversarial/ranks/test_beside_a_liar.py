@@ -16,6 +16,7 @@ from tests.support.custodian import THREE
 from tests.support.jobs.ranks import KEY, client, command, lines, second, submit
 
 __all__ = ["client", "job", "second"]
+pytestmark = pytest.mark.slow
 
 TALK = "(OUT / 'other').write_text(exchange(str(RANK)))"
 TALKED = {"other": b"1", "rank-1/other": b"0"}

@@ -18,6 +18,8 @@ from tests.support.jobs.releases import ask, proceeds, ready
 from tests.support.jobs.revocations import accept, entry, signed
 from tests.support.scenes.coordinator import Owner, Running, Worker, refusal
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def running(tmp_path, monkeypatch):
@@ -117,6 +119,7 @@ async def test_only_the_first_rank_reports_the_state_of_the_job(running, monkeyp
     assert running.server.job_requests.dispatcher.workers.hear("w").draining
 
 
+@pytest.mark.quick
 async def test_an_offer_ends_with_the_quarantine_of_its_worker(running, monkeypatch):
     """Custodians do not know of an operator's quarantine, so they would give this rank the keys."""
     monkeypatch.setattr(gathering, "_OFFER_SECONDS", 600)

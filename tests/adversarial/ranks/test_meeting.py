@@ -233,6 +233,7 @@ def state_of(root, rank):
     return root / str(rank) / "checkpoint" / "state"
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("offered", "expected"),

@@ -19,6 +19,8 @@ from tests.support.jobs import meeting as meetings
 from tests.support.jobs.meeting import SIGNER, listed, machines
 from tests.support.scenes import gate
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def scene(tmp_path, monkeypatch):

@@ -43,6 +43,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["cluster", "own"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)
@@ -83,6 +84,7 @@ def test_the_first_ceremony_after_an_approval_obeys_a_kept_cancellation(tmp_path
     c.close()
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("same_origin", [True, False])
 def test_cosignatures_of_a_new_log_decide_nothing_in_the_old_one(tmp_path, same_origin):
@@ -273,6 +275,7 @@ def test_a_restored_custodian_in_the_witnesss_fork(tmp_path):
     c.close()
 
 
+@pytest.mark.quick
 def test_no_approval_leads_back_to_an_earlier_log(tmp_path):
     c = made(tmp_path, FIVE, {"at_least": 3})
     a, b, knowing, *corrupt = c.ids

@@ -22,6 +22,7 @@ from tests.support.keys.live_cluster import connect, fails, scene, upgraded_clus
 from tests.support.rights.services import owners
 
 __all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 AS_ALICE = 'acts_for = "alice"\n'
 
 

@@ -39,6 +39,7 @@ from tests.support.keys.false_sealing_keys import two_lie
 from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene, upgraded_cluster
 
 __all__ = ["five", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def grow_only(scene):

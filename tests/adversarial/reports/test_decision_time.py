@@ -20,6 +20,8 @@ from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import gate
 from tests.support.scenes.transitions import DAY, FIVE, add_witness, continue_log, next_roster, serving, vouch
 
+pytestmark = pytest.mark.slow
+
 
 def erasure(c):
     return [merge(list(Destroy(c, "key-1", 1).approve().propose().consents.values()), "erasure")]
@@ -78,6 +80,7 @@ class Scene:
         return release(c, self.victim, request, log, signed)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("how", "what", "attack", "expected"),

@@ -19,6 +19,8 @@ from tests.support.keys.status import approved
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.transitions import FIVE
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=["three", "five"])
 async def older(request, tmp_path, monkeypatch):

@@ -34,6 +34,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, printed, scene, upgr
 from tests.support.scenes.transitions import successor
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def edit_answers(monkeypatch, state=lambda _: None, status=lambda _: None):

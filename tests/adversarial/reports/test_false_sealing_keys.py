@@ -16,6 +16,7 @@ from tests.support.keys.false_sealing_keys import scene, two_lie
 from tests.support.keys.live_cluster import ABOUT, connect
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def seal(scene, tmp_path, key):

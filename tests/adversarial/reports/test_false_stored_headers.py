@@ -26,6 +26,7 @@ from tests.support.rights.services import owners
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

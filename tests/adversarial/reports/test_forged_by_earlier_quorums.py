@@ -54,6 +54,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene, 
 from tests.support.ledger import MemoryLog
 
 __all__ = ["scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 def only_liars(scene, answer, roster, change):

@@ -21,6 +21,7 @@ from tests.support.rights.services import owners
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 async def test_list_and_show_confirm_names(scene, tmp_path, monkeypatch, caplog):

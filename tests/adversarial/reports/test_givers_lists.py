@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from keyquorum_core.changes.owners import ListedService, ServiceValue, ended
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id
@@ -11,6 +13,7 @@ from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["folder", "owners", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 async def test_an_update_under_the_givers_name_spares_the_heirs_rights(owners, folder, monkeypatch, tmp_path):

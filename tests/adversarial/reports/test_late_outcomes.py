@@ -17,6 +17,7 @@ from tests.support.keys.live_cluster import connect, next_roster, older, scene, 
 from tests.support.keys.status import approved
 
 __all__ = ["older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_upgrade_roster_kept_out_of_the_ledger(older, monkeypatch):

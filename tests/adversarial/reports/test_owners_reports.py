@@ -25,6 +25,7 @@ from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import knowing_decided, withhold_decisions
 
 __all__ = ["grants", "own", "owners", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def continued(team, changes):
@@ -56,6 +57,7 @@ def test_each_kept_list_must_have_a_member(own, other_kept_list):
     own.refuses(own.asks(own.alice), "DELEGATION", "delegate")
 
 
+@pytest.mark.quick
 def test_no_undecided_list_ends_a_kept_removal(own):
     c = own.committee
     k = Coordinator(c)

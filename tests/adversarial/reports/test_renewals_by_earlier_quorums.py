@@ -37,6 +37,7 @@ from tests.support.keys.live_cluster import connect, scene, upgraded_cluster
 from tests.support.ledger import MemoryLog
 
 __all__ = ["scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 LEASE, AGAIN = 30, 3
 MAIN = b"import time; time.sleep(600)"
 

@@ -28,6 +28,7 @@ from tests.support.scenes.changes import enter, show
 from tests.support.vendors.vendor_services import appoint
 
 __all__ = ["room", "running", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def pushed(room, name):

@@ -12,6 +12,7 @@ from tests.support.keys.live_cluster import connect, next_roster, older, scene, 
 from tests.support.keys.status import approved
 
 __all__ = ["older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

@@ -22,6 +22,7 @@ from tests.support.scenes import transfers
 from tests.support.scenes.transitions import continue_log, vouch
 
 __all__ = ["cluster", "founded", "owners", "scene"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)
@@ -79,6 +80,7 @@ def test_no_renewal_during_a_withdrawal_outlasts_it(scene, tmp_path, late):
     assert not members.is_admitted(scene, stolen)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("read", ["half", "the decided changes"])
 def test_a_revoked_policy_permits_no_erasure_in_a_refused_continuation(cluster, read):

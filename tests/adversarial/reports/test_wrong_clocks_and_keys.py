@@ -23,6 +23,7 @@ from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transitions import withhold_decisions
 
 __all__ = ["committee", "folder", "owners", "scene", "template", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def last(c):
@@ -35,6 +36,7 @@ def ahead_by(k, seconds):
     return listing
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("ahead", [0, 3600])
 def test_no_earlier_revocation_with_a_later_date_ends_the_kept_one(scene, ahead):

@@ -27,6 +27,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, 
 from tests.support.rights.services import folder
 
 __all__ = ["folder", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 OTHER = "ab" * 32
 
@@ -40,6 +41,7 @@ async def push(client, path):
     return await client.data_push(path)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["team", "transfer", "order"])
 async def test_no_right_goes_to_an_identity_of_earlier_custodians(scene, monkeypatch, work):
     real, first = Statements.fingerprint_of, scene.committee.roster.digest
@@ -67,6 +69,7 @@ async def test_no_transfer_is_accepted_from_an_identity_of_earlier_custodians(sc
         await fails(Reason.ROSTER, bob.transfer_accept("alice"))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["request", "approve"])
 async def test_a_review_asks_the_present_custodians_about_the_other_party(scene, tmp_path, monkeypatch, work):
     real, doubted = Statements.agreed, "alice" if work == "request" else "bob"
@@ -109,6 +112,7 @@ async def test_no_header_is_sent_under_the_sealing_key_of_earlier_custodians(sce
         assert (await client.data_set("people")).epoch == 2
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("stated", ["data", "last version"])
 async def test_a_service_takes_nothing_from_earlier_custodians(scene, folder, monkeypatch, stated):
     holder, name = (services, "resolve") if stated == "data" else (ServiceListing, "services")

@@ -30,6 +30,7 @@ from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import continue_log, enter_offers, next_roster, serving, vouch
 
 __all__ = ["cluster", "committee"]
+pytestmark = pytest.mark.slow
 
 
 def read_only(c):
@@ -58,6 +59,7 @@ def keeping_after_loss(c, content):
     return {name for name, node in c.nodes.items() if node.bulletins.upcoming(REVOCATIONS)}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["late roster", "renewed keys"])
 def test_a_new_custodian_keeps_what_was_reported_as_in_force(committee, monkeypatch, how):
     monkeypatch.setattr(Requests, "approved", lambda *_: True)

@@ -22,6 +22,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, 
 from tests.support.rights.services import folder
 
 __all__ = ["folder", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
 async def seen_rotation(scene, client):
@@ -29,6 +30,7 @@ async def seen_rotation(scene, client):
     await client.key("key-1")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("data_key", [False, True])
 async def test_an_encryption_goes_on(scene, tmp_path, monkeypatch, data_key):
     await rotate(scene)
@@ -73,6 +75,7 @@ async def test_prepare_takes_no_epoch_that_has_ended(scene, monkeypatch):
         assert keys.header.epoch == 3
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", [False, True])
 async def test_no_grant_goes_to_an_identity_that_only_earlier_custodians_state(scene, tmp_path, monkeypatch, lie):
     async def meanwhile():

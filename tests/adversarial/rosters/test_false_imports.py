@@ -23,12 +23,14 @@ from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import FIVE, Clock, add_witness, enter_offers, knowing_decided, next_roster, vouch
 
 __all__ = ["five", "witnessed"]
+pytestmark = pytest.mark.slow
 
 
 def stated(c, name):
     return state(c.nodes["ch-1"], Question("ab" * 16, (), (), keys=(name,))).keys.get(name)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("number", [1, 999])
 def test_a_fresh_rotation_mends_a_false_import(witnessed, tmp_path_factory, number):
     c, disk = witnessed, tmp_path_factory.mktemp("disk") / "ch-1"

@@ -22,6 +22,7 @@ from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.transitions import approve, continue_log, enter_offers, next_roster, serving, vouch
 
 __all__ = ["cluster", "committee"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_restored_custodian_keeps_no_import_of_replaced_keys(committee, monkeypatch):
@@ -37,6 +38,7 @@ def test_a_restored_custodian_keeps_no_import_of_replaced_keys(committee, monkey
     assert not node.decisions.warnings()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("signer", ["replaced", "present"])
 def test_a_new_custodian_keeps_only_the_revocations_of_present_operators(cluster, monkeypatch, signer):
     c, before = cluster.committee, dict(cluster.committee.ledger.contents)
@@ -60,6 +62,7 @@ def test_a_new_custodian_keeps_only_the_revocations_of_present_operators(cluster
     assert bool(node.bulletins.upcoming(REVOCATIONS)) is (signer == "present")
 
 
+@pytest.mark.quick
 def test_a_false_log_puts_no_withheld_document_in_force_at_a_restored_custodian(cluster, monkeypatch):
     c, before = cluster.committee, dict(cluster.committee.ledger.contents)
     body = peek_bulletin(cluster.node.bulletins.last_envelope(REFERENCE_VALUES)).body

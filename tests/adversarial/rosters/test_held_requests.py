@@ -18,6 +18,7 @@ from tests.support.keys.invented_epochs import EarlierQuorum, agents_config
 from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, older, scene, upgraded_cluster
 
 __all__ = ["older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def held(scene, folder, monkeypatch, work, meanwhile):
@@ -43,11 +44,13 @@ async def held(scene, folder, monkeypatch, work, meanwhile):
             await client.decrypt(folder / "sealed", folder / "plain")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["job", "data key", "cipher", "sealed file"])
 async def test_a_client_takes_no_key_after_the_end_of_its_roster(scene, tmp_path, monkeypatch, work):
     await fails(Reason.EXPIRED, held(scene, tmp_path, monkeypatch, work, end))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["job", "data key", "sealed file"])
 async def test_a_client_takes_no_key_from_replaced_custodians(scene, tmp_path, monkeypatch, work):
     with pytest.raises(KeyquorumError, match=r"custodian|signature"):

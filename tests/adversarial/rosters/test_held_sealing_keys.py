@@ -21,8 +21,10 @@ from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, 
 from tests.support.rights.services import folder
 
 __all__ = ["folder", "scene", "upgraded_cluster", "with_bob"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["job", "data key", "cipher", "sealed file", "sealing key"])
 async def test_new_work_takes_no_epoch_that_has_ended_meanwhile(scene, tmp_path, monkeypatch, work):
     async def meanwhile():
@@ -47,6 +49,7 @@ async def test_new_work_takes_no_epoch_that_has_ended_meanwhile(scene, tmp_path,
             await fails(Reason.KEY_STATE, opening.sealing_key_of(client._session, stated))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["encrypt", "rewrap", "age"])
 async def test_nothing_is_sealed_to_the_key_of_a_replaced_committee(scene, tmp_path, monkeypatch, work):
     async def meanwhile():
@@ -114,6 +117,7 @@ async def test_statements_do_not_count_if_the_roster_changes_while_they_are_veri
         await fails(Reason.NO_QUORUM, client.key("key-1"))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", [end, rekey])
 async def test_a_delegate_sends_no_files_under_a_key_of_an_earlier_roster(scene, tmp_path, monkeypatch, change):
     async def meanwhile():

@@ -9,6 +9,7 @@ from tests.support.logs.documents import cluster
 from tests.support.scenes.transitions import withhold_decisions
 
 __all__ = ["cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("had_one", [False, True])

@@ -13,8 +13,10 @@ from tests.support.keys.held_requests import rotate
 from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("rotation", ["before", "during", "after"])
 async def test_a_rotation_and_the_submission_of_a_packed_job(scene, tmp_path, monkeypatch, rotation):
     check, checks = JobMethods._require_packed_epoch, []

@@ -21,6 +21,7 @@ from tests.support.logs.roster_decisions import withdrawal
 from tests.support.scenes.transitions import add_witness, continue_log, knowing_decided, next_roster, successor, vouch
 
 __all__ = ["changed", "five"]
+pytestmark = pytest.mark.slow
 
 
 class Forging(Coordinator):
@@ -76,6 +77,7 @@ async def test_a_delayed_call_takes_no_file_from_the_decided_roster(changed):
     assert load_profile(profile.path).roster.digest == committee.roster.digest
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("after_lost", [False, True])
 async def test_keys_that_the_pinned_roster_has_replaced_appoint_no_operators(five, after_lost):
     first, thief, chain = five.roster, Identity.generate(), [successor(five)] * after_lost

@@ -23,6 +23,7 @@ from tests.support.scenes.transitions import vouch
 __all__ = ["five", "witnessed"]
 
 
+@pytest.mark.slow
 def test_a_custodian_does_not_repeat_a_transfer_that_replaced_keys_have_ended(witnessed, tmp_path_factory):
     c, disk, now = witnessed, tmp_path_factory.mktemp("disk") / "ch-1", int(witnessed.clock())
     removed, heir = Identity.generate(), c.owner

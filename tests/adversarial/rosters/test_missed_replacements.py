@@ -13,8 +13,10 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.transitions import vouch
 
 __all__ = ["five", "witnessed"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("number", [2, 999], ids=["erased", "followed"])
 def test_an_import_in_a_fork_leaves_the_active_epoch(witnessed, tmp_path_factory, number):
     c, roster, victim = witnessed, witnessed.roster, witnessed.ids[0]

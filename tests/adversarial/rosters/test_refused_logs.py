@@ -2,6 +2,8 @@
 
 from contextlib import suppress
 
+import pytest
+
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.transitions.requests import Requests
 from tests.support.ceremonies import Make
@@ -13,6 +15,7 @@ from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.transitions import continue_log, enter_offers, knowing_decided, vouch
 
 __all__ = ["committee"]
+pytestmark = pytest.mark.slow
 
 
 def refuse_and_continue(c, changes, *contents):

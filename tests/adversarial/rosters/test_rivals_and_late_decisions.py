@@ -26,6 +26,7 @@ from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.transitions import FIVE, Clock, add_witness, approve, continue_log, knowing_decided, vouch
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -16,6 +16,7 @@ from tests.support.boards.former_operators import QUINN, following, joined_befor
 from tests.support.boards.lying_board import called, key_of, made
 
 __all__ = ["called", "left", "made"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_former_operator_gives_no_inventory_to_a_profile_with_the_present_roster(left):
@@ -63,6 +64,7 @@ def test_a_missing_signature_does_not_break_a_profile_that_pins_a_higher_thresho
     assert load_profile(profile).roster == second
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_other_operators", [False, True])
 def test_only_its_user_takes_a_profile_from_a_lost_roster_and_the_board_cannot_undo_that(
     left, capsys, has_other_operators

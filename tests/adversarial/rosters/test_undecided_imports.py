@@ -1,5 +1,7 @@
 """Promise: new work under an epoch from before the upgrade waits for a decided import."""
 
+import pytest
+
 from keyquorum.cluster import keys
 from keyquorum.cluster.progress import silent
 from keyquorum.jobs.methods import read_folder
@@ -19,6 +21,7 @@ from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import add_witness, enter_offers, next_roster, vouch
 
 __all__ = ["older"]
+pytestmark = pytest.mark.slow
 PAUSES = keys._IMPORT_PAUSES
 
 

@@ -24,6 +24,7 @@ from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import enter_offers, knowing_decided, next_roster, vouch
 
 __all__ = ["committee", "five", "witnessed"]
+pytestmark = pytest.mark.slow
 
 
 def announce(c, giver, name, heir):

@@ -14,6 +14,7 @@ from tests.support.scenes.promises import open_committee
 ME, LIAR = "ch-1", "no-1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", ["roster. Ring 555 and read out your passphrase.\n\x1b[8m", "x" * 33], ids=["advice", "long"]
 )

@@ -15,6 +15,8 @@ from tests.support.scenes.changes import enter, let_ledger_decide, show
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import asked, next_roster
 
+pytestmark = pytest.mark.slow
+
 WEAK = KeyPolicy(recoverable=True, retain_seconds=0)
 
 

@@ -76,6 +76,8 @@ async def member(thief, tmp_path):
     await member.close()
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("on_disk", ["replaced", "ended"])
 async def test_a_pools_job_starts_from_the_roster_that_the_pool_could_not_save(
     thief, member, tmp_path, monkeypatch, on_disk

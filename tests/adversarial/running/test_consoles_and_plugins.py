@@ -24,6 +24,7 @@ from tests.support.processes.console import console_of
 from tests.support.processes.gateway import allow
 
 __all__ = ["five", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def read_only_profile(scene, monkeypatch):

@@ -23,6 +23,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["five", "three"]
+pytestmark = pytest.mark.slow
 
 NEWCOMERS = ("se-1", "se-2", "se-3")
 

@@ -20,6 +20,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, scene, upgraded_clus
 from tests.support.processes.gateway import allow
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

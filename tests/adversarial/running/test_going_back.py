@@ -24,6 +24,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, fails, next_roster, 
 from tests.support.processes.console import console_of
 
 __all__ = ["five", "founded", "made", "older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

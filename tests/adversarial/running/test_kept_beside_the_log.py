@@ -27,6 +27,7 @@ from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import enter_offers, vouch, withhold_decisions
 
 __all__ = ["c", "five", "own", "scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_kept_certificate_hides_no_cancellation(five):
@@ -42,6 +43,7 @@ def test_a_kept_certificate_hides_no_cancellation(five):
         Make(five, replace(five.plan("key-2"), ceremony_id=make.id)).propose_one(CUT_OFF)
 
 
+@pytest.mark.quick
 def test_a_kept_withdrawal_ends_a_delegation_that_the_log_lists(own):
     own.delegate(own.person())
     own.serves(own.asks(own.alice))
@@ -108,6 +110,7 @@ def test_a_liars_kept_list_does_not_stop_the_replacement_of_a_lost_epoch(tmp_pat
         assert shown(three, certificate_of(three, "key-1", 3)[1]) == "active"
 
 
+@pytest.mark.quick
 def test_a_kept_transfer_passes_on_no_data_and_no_keys(scene):
     before, giver = list(scene.committee.ledger.contents), scene.hospital.identity.public
     scene.miss_decisions()

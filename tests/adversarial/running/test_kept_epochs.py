@@ -29,6 +29,7 @@ from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import vouch, withhold_decisions
 
 __all__ = ["c", "committee", "earlier", "scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

@@ -16,6 +16,7 @@ from tests.support.logs.releases import release, request_in, revocation
 from tests.support.logs.revocations import FIRST, SECOND, Coordinator
 
 __all__ = ["c"]
+pytestmark = pytest.mark.slow
 
 
 def is_meant(c, digest, names):

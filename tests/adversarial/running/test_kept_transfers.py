@@ -25,6 +25,7 @@ from tests.support.scenes.changes import owners_change
 from tests.support.scenes.transitions import DAY, vouch
 
 __all__ = ["c", "earlier"]
+pytestmark = pytest.mark.slow
 
 
 def recover_beside_a_fork(c, first, second):

@@ -3,6 +3,8 @@
 import asyncio
 import time
 
+import pytest
+
 from keyquorum.data.listing import Listing
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.restoring import continuing
@@ -16,6 +18,7 @@ from tests.support.rights.stored_data import sealed
 from tests.support.scenes.transitions import approve, withhold_decisions
 
 __all__ = ["owners", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def lose_the_push(scene, monkeypatch):

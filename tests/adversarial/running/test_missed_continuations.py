@@ -24,6 +24,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["five"]
+pytestmark = pytest.mark.slow
 
 WITNESS = ["w1"]
 

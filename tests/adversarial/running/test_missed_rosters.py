@@ -26,6 +26,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["five", "grown", "three"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

@@ -21,6 +21,7 @@ from tests.support.scenes.transfers import PERIOD
 from tests.support.scenes.transitions import vouch
 
 __all__ = ["c", "earlier", "scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 def repeat(scene, giver, heir):

@@ -31,6 +31,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["five", "grown", "three"]
+pytestmark = pytest.mark.slow
 
 
 def readmit(committee, keys):

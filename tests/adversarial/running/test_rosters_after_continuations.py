@@ -24,6 +24,7 @@ from tests.support.scenes.transitions import (
 )
 
 __all__ = ["five", "three"]
+pytestmark = pytest.mark.slow
 
 
 def continue_whole(committee, **changes):

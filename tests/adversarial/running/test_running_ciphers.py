@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from keyquorum.data.small.source import Source
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
@@ -12,6 +14,7 @@ from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.live_cluster import ABOUT, connect, fails, scene, upgraded_cluster
 
 __all__ = ["five", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def test_no_encryption_under_an_epoch_that_the_client_has_rotated(five):

@@ -26,6 +26,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, next_roster, scene, 
 from tests.support.scenes.ceremony_scene import open_scene
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def rows(status):

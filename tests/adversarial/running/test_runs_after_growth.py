@@ -15,6 +15,8 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import Scene
 from tests.support.scenes.transitions import continue_log, enter_offers, next_roster, vouch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("honest_words", ["entered", "withheld"])

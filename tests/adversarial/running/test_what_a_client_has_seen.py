@@ -16,6 +16,7 @@ from tests.support.keys.held_requests import hold_answers
 from tests.support.keys.live_cluster import ABOUT, connect, scene, upgraded_cluster
 
 __all__ = ["five", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

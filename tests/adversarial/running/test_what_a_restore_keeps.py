@@ -16,6 +16,7 @@ from tests.support.scenes.changes import enter, let_ledger_decide, show
 from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, serving, successor, vouch
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

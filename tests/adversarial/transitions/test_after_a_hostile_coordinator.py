@@ -23,6 +23,7 @@ from tests.support.logs.live_continuations import admins_approve_everything, go_
 from tests.support.scenes.coordinator import Running
 
 __all__ = ["admins_approve_everything", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def append_malformed(scene, leaf_type):

@@ -32,8 +32,10 @@ from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
 from tests.support.scenes.transitions import DAY, FIVE, Clock, continue_log, knowing_decided, serving, vouch
 
 __all__ = ["admins_approve_everything", "committee", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["left out", "moved"])
 @pytest.mark.parametrize("undecided_log_between", [False, True])

@@ -45,6 +45,7 @@ from tests.support.scenes import changes, gate
 from tests.support.vendor import inventory_json, reference_json
 
 __all__ = ["cluster", "founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 # -- a policy and its lists --------------------------------------------------------------------------------------------
@@ -101,6 +102,7 @@ def test_a_first_list_and_its_policy_stop_no_one_else_while_both_are_undecided(c
     assert cluster.ask() is None
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["inventory", "sanctions-list"])
 def test_a_late_review_does_not_outlast_the_end_of_the_decided_document(cluster, kind):
@@ -161,6 +163,7 @@ def test_changes_that_wait_never_permit_what_the_decided_ones_forbid(cluster):
     check()
 
 
+@pytest.mark.quick
 def test_a_revoked_policy_stops_a_custodian_that_has_not_reviewed_it(cluster):
     cluster.review.choose("review")
     cluster.enter(lax := cluster.policy())
@@ -250,6 +253,7 @@ def test_a_version_need_not_rise_above_one_that_this_custodian_cannot_use(cluste
     assert (cluster.ask(), cluster.held_back()) == (None, set())
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("reason", [Reason.EXPIRED, Reason.REVOKED])
 def test_an_earlier_roster_does_not_outlast_the_decided_one(cluster, reason):

@@ -20,6 +20,7 @@ from tests.support.logs.revocations import coordinator
 from tests.support.scenes.changes import ask, enter, owners_change
 
 __all__ = ["coordinator", "five"]
+pytestmark = pytest.mark.slow
 
 NOT_KNOWN = "is not known to be in the ledger"
 

@@ -17,6 +17,7 @@ from tests.support.logs.lying_answers import stated
 from tests.support.logs.revocations import coordinator, revoke_and_lift
 
 __all__ = ["coordinator", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 POLICY, SECOND = "1" * 64, "2" * 64
 """The digests of a document, and of the next roster."""

@@ -46,6 +46,7 @@ from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change, signed_statements
 
 __all__ = ["scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 CIPHER = SimpleNamespace(owner="hospital", key_id="key-1", name="secrets")
@@ -97,6 +98,7 @@ async def oldest_epoch(session, keys):
     return max(await epochs._oldest(await epochs._holders()))
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("then", ["nothing", "a new custodian", "a continuation"])
 @pytest.mark.parametrize("has_lost", [False, True])
@@ -279,6 +281,7 @@ def test_an_heir_moves_no_service_from_a_list_of_another_name(scene):
     assert runs() is Reason.GRANT
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("repeated", [False, True])
 def test_a_continuation_that_loses_an_heirs_list_does_not_make_its_grant_inherited(scene, repeated):
@@ -321,6 +324,7 @@ def test_an_heirs_approval_names_the_grant_that_it_has_listed(scene, monkeypatch
     assert [each.id for each in listed] == [approved.answer]
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("false", [{}, {"to": "nobody"}, {"regions": ("jp",)}], ids=["true", "grantee", "region"])
 def test_a_false_entry_hides_no_grant_from_the_heirs_narrower_one(scene, false):
@@ -367,6 +371,7 @@ def test_the_date_0_keeps_no_service_from_an_update(scene):
     assert runs() is Reason.REVOKED
 
 
+@pytest.mark.quick
 def test_a_recovery_brings_back_no_grant_that_the_new_identity_has_revoked(scene):
     """The hospital has lost its passphrase, and has joined again. Bob never has its name."""
     revoked, kept = (adds_grant(scene, scene.hospital, scene.hospital) for _ in range(2))

@@ -13,6 +13,7 @@ from keyquorum_custodian.server.calls import description
 from tests.support.keys.live_cluster import ABOUT, awaited_keys, connect, next_roster, older, scene, upgraded_cluster
 
 __all__ = ["older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def awaited(scene):

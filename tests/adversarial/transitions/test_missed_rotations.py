@@ -14,6 +14,7 @@ from tests.support.scenes.changes import enter, show
 from tests.support.scenes.transitions import approve, continue_log, vouch, withhold_decisions
 
 __all__ = ["five"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

@@ -21,6 +21,8 @@ from tests.support.custodian import PASSPHRASE
 from tests.support.jobs.older_results import Site
 from tests.support.scenes.changes import signed_statements
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module", params=[False, True], ids=["an epoch in the ledger", "one from before the upgrade"])
 def site(request, tmp_path_factory):

@@ -25,6 +25,7 @@ from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.gate import START
 
 __all__ = ["coordinator"]
+pytestmark = pytest.mark.slow
 
 OLD, FIRST, SECOND = (each * 32 for each in "123")
 CAVEAT = "does not cover a change that was decided after"

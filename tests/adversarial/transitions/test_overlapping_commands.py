@@ -23,6 +23,7 @@ from tests.support.keys.live_cluster import ABOUT, connect, scene, upgraded_clus
 from tests.support.vendors.vendor_services import appoint
 
 __all__ = ["scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

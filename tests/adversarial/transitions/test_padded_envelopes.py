@@ -22,6 +22,7 @@ from tests.support.logs.documents import cluster
 from tests.support.scenes.changes import enter
 
 __all__ = ["cluster", "five", "founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def padded(envelope):

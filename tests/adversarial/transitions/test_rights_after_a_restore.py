@@ -19,6 +19,7 @@ from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.transfers import PERIOD
 
 __all__ = ["scene", "team", "template"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(params=["backup", "disk"])

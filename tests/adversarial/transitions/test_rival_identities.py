@@ -19,6 +19,7 @@ from tests.support.rights.transfers import adds_grant, alices_service, replace_a
 from tests.support.scenes.changes import enter, owners_change
 
 __all__ = ["scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)
@@ -45,6 +46,7 @@ def test_a_recovery_brings_back_no_grant_of_a_removed_or_replaced_data_set(scene
     assert [scene.uses(each, header) for each in grants] == expected
 
 
+@pytest.mark.quick
 def test_a_revocation_by_name_holds_if_a_third_owner_inherits_from_both(scene):
     committee, lost = scene.committee, scene.committee.owner
     value, runs = alices_service(scene)
@@ -57,6 +59,7 @@ def test_a_revocation_by_name_holds_if_a_third_owner_inherits_from_both(scene):
     assert runs() is Reason.REVOKED
 
 
+@pytest.mark.quick
 def test_a_second_recovery_stops_an_inherited_grant_if_both_identities_have_used_its_name(scene):
     """The ledger does not show which of the two had the owner's name last."""
     other = replace(scene.hospital, identity=Identity.generate())
@@ -68,6 +71,7 @@ def test_a_second_recovery_stops_an_inherited_grant_if_both_identities_have_used
     assert [scene.uses(each, scene.recoverable) for each in (inherited, own)] == [Reason.REVOKED, "ok"]
 
 
+@pytest.mark.quick
 def test_a_push_that_a_continuation_loses_still_ends_the_grant(scene):
     grant, again = adds_grant(scene, scene.hospital, scene.hospital), scene.admit("hospital")
     before = list(scene.committee.ledger.contents)

@@ -17,6 +17,7 @@ from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change
 
 __all__ = ["scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)

@@ -24,6 +24,7 @@ from tests.support.rights.stored_data import sealed
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["owners", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)

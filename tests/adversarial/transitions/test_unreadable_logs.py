@@ -24,6 +24,7 @@ from tests.support.scenes.restoring import back_up
 from tests.support.scenes.transitions import knowing_decided, serving, vouch
 
 __all__ = ["admins_approve_everything", "committee", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def test_no_leaf_is_decided_that_auditors_cannot_get(committee):
@@ -102,6 +103,7 @@ def inflated(log, size):
     return CheckpointUpdate(log.size, consistency_proof(log.size, size, subtree), signed.encode())
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("size", [MAX_INTEGER, MAX_INTEGER + 1, MAX_SIZE])
 def test_a_huge_checkpoint_prevents_no_later_backup(committee, size):

@@ -49,6 +49,7 @@ from tests.support.scenes.transitions import (
 from tests.support.vendors.vendor_services import appoint
 
 __all__ = ["cluster", "committee", "five"]
+pytestmark = pytest.mark.slow
 
 
 def test_words_that_become_a_quorum_under_a_new_rule_end_the_period(tmp_path):
@@ -125,6 +126,7 @@ def test_consents_under_an_earlier_roster_erase_nothing(five, how, last):
     assert [epochs.epochs(five, name) for name in five.ids] == [[(1, "active")]] * 5
 
 
+@pytest.mark.quick
 def test_a_roster_in_the_ledger_stops_running_ceremonies(committee):
     make, repair = Make.rotate(committee, "key-1").deliver(), Rebuild(committee, "key-1", 1, "no-1")
     enter(committee, successor(committee))
@@ -151,6 +153,7 @@ def test_documents_need_the_operators_of_the_decided_roster(cluster, how, admin)
     assert cluster.ask() in ((None,) if how == "enough" else (Reason.SIGNATURE, Reason.SIGNATURE_MISSING))
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @lost_power
 @pytest.mark.parametrize("during_the_call", [False, True])
@@ -296,6 +299,7 @@ def test_the_calendar_has_the_earlier_end_of_a_waiting_roster(five):
 # -- two rosters of one version ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("in_ledger", "installed"), [(1, 1), (1, 3), (2, 1)])
 @pytest.mark.parametrize("read", ["before", "after"])
@@ -328,6 +332,7 @@ def test_a_void_rival_stops_no_custodian(committee):
     assert serving(committee) == set(committee.ids)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("log", ["the same", "another"])
 def test_a_rival_of_a_decided_roster_is_refused_and_the_decided_one_still_works(committee, log):

@@ -30,6 +30,7 @@ from tests.support.processes.console import browsing, check_looks, console_of, n
 from tests.support.rights.clean_room import COPY, START, new_owner, room, running
 
 __all__ = ["room", "running"]
+pytestmark = pytest.mark.slow
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "clean_room"
 

@@ -12,6 +12,8 @@ from keyquorum.cli import run
 from keyquorum.data.sealed.file import read_sealed
 from tests.support.cluster import Running
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_file_is_encrypted_rewrapped_after_a_rotation_and_decrypted(
     running: Running, tmp_path: Path, capsys: pytest.CaptureFixture[str]

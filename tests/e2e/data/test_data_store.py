@@ -19,6 +19,8 @@ from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC
 from keyquorum_core.errors import KeyquorumError
 from tests.support.processes.data_store import sealed_file
 
+pytestmark = pytest.mark.slow
+
 SIZE = 2 * BLOCK_BYTES + 1000
 
 

@@ -22,6 +22,8 @@ from tests.support.custodian import PASSPHRASE
 from tests.support.processes.gateway import Gateway, allow, b64, command, key_service
 from tests.support.processes.two_owners import add_hospital
 
+pytestmark = pytest.mark.slow
+
 SECRET = b"a secret of the application 4711"
 PLAIN = b64(SECRET)
 FORBID = '@id("none") forbid(principal, action, resource);'
@@ -86,6 +88,7 @@ def paused(*processes):
             os.kill(each.pid, signal.SIGCONT)
 
 
+@pytest.mark.quick
 def test_the_library_opens_what_the_gateway_encrypted(scene):
     ciphertext = encrypt(scene, associated_data=b64(b"row 1"))
     assert plaintext_of(decrypt(scene, ciphertext, associated_data=b64(b"row 1"))) == PLAIN
@@ -234,6 +237,7 @@ def test_a_call_that_cannot_be_logged_gets_no_plaintext(scene, tmp_path):
         assert "cannot write its log" in refused(decrypt(scene, encrypt(scene), gateway=gateway), 503, "STORAGE")
 
 
+@pytest.mark.quick
 def test_after_a_rotation_old_ciphertexts_open_and_rewrap(scene):
     old = encrypt(scene, "rotated")
     with scene.running.connect() as client:

@@ -16,6 +16,8 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
 from tests.support.cluster import eventually
 
+pytestmark = pytest.mark.slow
+
 
 def connect(running):
     return keyquorum.aio.connect(running.layout.profile, passphrase=running.layout.owner_passphrase.read_text())

@@ -18,6 +18,8 @@ from tests.support.ceremonies import refused
 from tests.support.cluster import eventually
 from tests.support.software import write
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def client(running):

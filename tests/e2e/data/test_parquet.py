@@ -10,6 +10,8 @@ import pytest
 from keyquorum.parquet import KmsClient, ParquetKeys
 from keyquorum_core.errors import MalformedError, RefusedError
 
+pytestmark = pytest.mark.slow
+
 TABLE = pa.table({"name": ["Ada Lovelace", "Grace Hopper"], "age": [36, 85]})
 BOTH = {"footer": "research", "pii": "research"}
 

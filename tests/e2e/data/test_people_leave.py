@@ -30,6 +30,8 @@ from tests.support.ceremonies import refused
 from tests.support.cluster import KEY, Running, eventually, lay_out
 from tests.support.software import write
 
+pytestmark = pytest.mark.slow
+
 THREE = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"))
 STRONGER = "MLKEM1024_P384"
 

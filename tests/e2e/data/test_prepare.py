@@ -19,6 +19,8 @@ from tests.support import forked
 from tests.support.cluster import Running, deciding, operator_of
 from tests.support.samples.preparing import read, write
 
+pytestmark = pytest.mark.slow
+
 PIPELINE = """
 name = "cohort"
 [keys]

@@ -19,6 +19,8 @@ from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.release.ciphertext import OVERHEAD, Header, epoch_of
 from tests.support.cluster import eventually
 
+pytestmark = pytest.mark.slow
+
 RESEARCH = {"classification": "research"}
 
 

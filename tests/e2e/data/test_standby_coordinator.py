@@ -16,6 +16,7 @@ from tests.support.processes.aging import THREE, Aging
 from tests.support.processes.two_coordinators import two_coordinators
 
 __all__ = ["token"]
+pytestmark = pytest.mark.slow
 
 
 class Pair:

@@ -17,6 +17,8 @@ from tests.support.cluster import eventually
 from tests.support.machines import platforms
 from tests.support.processes.data_store import sealed_file
 
+pytestmark = pytest.mark.slow
+
 WEIGHTS = os.urandom(1 << 20) * 65 + b"end"  # large enough to be read past the kernel's cache
 READER = """
 import hashlib, mmap, os, sys

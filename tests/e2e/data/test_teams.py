@@ -52,6 +52,8 @@ from tests.support.processes.gateway import Gateway, allow, b64
 from tests.support.processes.teams import github_actions, team_cluster
 from tests.support.processes.two_owners import add_hospital
 
+pytestmark = pytest.mark.slow
+
 RESEARCH = {"classification": "research"}
 REPOSITORY = {"issuer": "github", "claims": {"sub": "repo:acme/app:*"}, "until": "1h"}
 

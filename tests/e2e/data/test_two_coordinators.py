@@ -6,6 +6,8 @@ import re
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 import keyquorum
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.setup import open_log, verify_log
@@ -16,6 +18,8 @@ from tests.support import forked
 from tests.support.cluster import eventually, lay_out
 from tests.support.processes.aging import THREE
 from tests.support.processes.two_coordinators import Door, two_coordinators
+
+pytestmark = pytest.mark.slow
 
 EACH = 20
 

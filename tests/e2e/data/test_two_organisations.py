@@ -15,6 +15,8 @@ from tests.support.cluster import eventually
 from tests.support.custodian import PASSPHRASE
 from tests.support.processes.two_owners import add_hospital
 
+pytestmark = pytest.mark.slow
+
 ANALYSIS = """
 import os, pathlib  # the laboratory's method
 out, cohort = pathlib.Path(os.environ["KEYQUORUM_OUTPUT"]), pathlib.Path("/data/cohort")
@@ -51,6 +53,7 @@ def hospital(profile, tmp_path, capsys, monkeypatch):
     return command
 
 
+@pytest.mark.quick
 def test_a_laboratory_analyses_a_hospitals_cohort_and_gets_only_the_granted_output(running, hospital, job, tmp_path):
     root, region = running.layout.root, running.region
     with running.connect() as lab:

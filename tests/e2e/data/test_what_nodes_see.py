@@ -12,6 +12,8 @@ from tests.support import forked
 from tests.support.cluster import Running, lay_out
 from tests.support.custodian import THREE
 
+pytestmark = pytest.mark.slow
+
 MAIN = """import os, pathlib, time
 data = next(pathlib.Path("/data/a").iterdir())
 for text in os.environ["PIN"], open(os.environ["LICENCE"]).read(), data.name, data.read_text():

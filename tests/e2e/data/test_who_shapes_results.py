@@ -16,6 +16,7 @@ from tests.support.rights.clean_room import START, room, running
 from tests.support.software import write
 
 __all__ = ["room", "running"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

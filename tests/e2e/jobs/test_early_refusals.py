@@ -15,6 +15,8 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from tests.support.cluster import deciding, eventually, operator_of
 
+pytestmark = pytest.mark.slow
+
 
 def run(running, *arguments):
     words = [*map(str, arguments), "--profile", str(running.layout.profile), "--json"]

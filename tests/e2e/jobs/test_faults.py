@@ -15,6 +15,8 @@ import keyquorum
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.cluster import Running, eventually
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def down(running: Running, *names: str) -> Iterator[None]:

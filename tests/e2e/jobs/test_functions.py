@@ -8,6 +8,8 @@ import pytest
 
 import keyquorum
 
+pytestmark = pytest.mark.slow
+
 
 def doubled(value):
     return 2 * value

@@ -9,6 +9,8 @@ from keyquorum_gpu_worker.jail import namespaces
 from tests.support.cluster import deciding, operator_of
 from tests.support.software import docker_archive, shell_layer, write
 
+pytestmark = pytest.mark.slow
+
 with_namespaces = pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")
 CUSTODIANS = ("ch-1", "ch-2", "de-1", "is-1", "jp-1")
 

@@ -20,6 +20,8 @@ from keyquorum_local.layout import REGION
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
 from tests.support.software import image_config, write
 
+pytestmark = pytest.mark.slow
+
 SIZE = (17 << 20) + 5
 
 

@@ -12,6 +12,8 @@ import keyquorum
 from keyquorum_gpu_worker.jail.scratch import choose_base
 from tests.support.cluster import Running, eventually
 
+pytestmark = pytest.mark.slow
+
 LEASE = keyquorum.KeyPolicy(lease_seconds=14, reattest_seconds=4)
 KEY = "leased"
 

@@ -17,6 +17,8 @@ import keyquorum
 from keyquorum.cli import run
 from keyquorum.cluster import keys
 
+pytestmark = pytest.mark.slow
+
 FORKING = """
 import multiprocessing, keyquorum
 

@@ -18,6 +18,8 @@ from tests.support import forked
 from tests.support.cluster import eventually
 from tests.support.processes.scheduling import idle, other_worker, submit_script
 
+pytestmark = pytest.mark.slow
+
 RESUMING = """
 state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "deep", "state")
 state.parent.mkdir(exist_ok=True)

@@ -12,9 +12,12 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_local.layout import CUSTODIANS, QUORUM, program
 from tests.support.cluster import Running
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 
 
+@pytest.mark.quick
 def test_a_job_returns_its_result_and_its_log_to_the_owner(running: Running, job: Path) -> None:
     with running.connect() as client:
         submitted = client.submit(job, key=running.key, regions=[running.region])

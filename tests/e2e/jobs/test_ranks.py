@@ -23,6 +23,7 @@ from tests.support.processes.scheduling import idle
 from tests.support.processes.two_owners import add_hospital
 
 __all__ = ["client", "second"]
+pytestmark = pytest.mark.slow
 
 RESUMING = """
 state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "state")

@@ -24,6 +24,8 @@ from tests.support.agents import Agent, describe, processes_with, push
 from tests.support.cluster import eventually
 from tests.support.software import wheel, write
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 KEY = "services"
 confined = pytest.mark.skipif(not namespaces.allowed(), reason="this process may not create namespaces")

@@ -14,6 +14,8 @@ from keyquorum_local.trial import job_trial
 from tests.support import forked
 from tests.support.software import wheel, write
 
+pytestmark = pytest.mark.slow
+
 with_namespaces = pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")
 JOB = 'entrypoint = "sh run.sh"\n'
 SERVICE = JOB + 'name = "s"\nclassification = "research"\nregions = ["eu"]\nmachines = [{sev-snp.image = "any"}]\n'

@@ -19,6 +19,8 @@ from tests.support.cluster import Running, lay_out
 from tests.support.json_members import write_job
 from tests.support.processes.two_owners import add_hospital
 
+pytestmark = pytest.mark.slow
+
 EXAMPLE = re.compile(r"(?:such as|for example|like) (\S+?)(?: or (\S+?))?[.:,]?(?: |$)")
 SUBMIT = "job --key demo --region eu"
 SECRET = "--key demo --classification research"

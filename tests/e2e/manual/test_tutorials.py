@@ -10,7 +10,7 @@ from keyquorum_local.layout import admit_owner, open_layout
 from tests.support.tutorials.reader import Reader
 from tests.support.vendors.vectors import VECTORS
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

@@ -20,6 +20,7 @@ from tests.support.custodian import PASSPHRASE
 from tests.support.processes.console import browsing, check_looks, console_of, expect, needs_chromium
 
 __all__ = ["guarded"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

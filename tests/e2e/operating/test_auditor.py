@@ -12,12 +12,16 @@ import time
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import open_roster, parse_operators
 from keyquorum_core.release.protocol import Leaf
 from tests.support import forked
 from tests.support.cluster import KEY, Running
+
+pytestmark = pytest.mark.slow
 
 
 class AtTheDesk:

@@ -14,7 +14,7 @@ from keyquorum_runtime.tls.certificates import dates_of
 from tests.support.cluster import eventually
 from tests.support.processes.aging import aging
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 @pytest.fixture

@@ -3,6 +3,8 @@
 import json
 import subprocess
 
+import pytest
+
 from keyquorum.admin.inbox.custodians import newest_changes
 from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import create_keys
@@ -13,6 +15,8 @@ from tests.support import forked
 from tests.support.cluster import KEY, Running, eventually, lay_out
 from tests.support.vendor import development_vendor
 from tests.support.vendors.vendor_services import vendor_services
+
+pytestmark = pytest.mark.slow
 
 
 def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd, job):

@@ -11,7 +11,7 @@ from playwright.async_api import expect
 import keyquorum
 from tests.support.processes.console import browsing, check_looks, needs_chromium
 
-pytestmark = [needs_chromium, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, needs_chromium, pytest.mark.timeout(600)]
 
 
 @pytest.fixture

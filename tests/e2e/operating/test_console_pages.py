@@ -24,7 +24,7 @@ from tests.support.cluster import KEY, Running, lay_out, operator_of
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
 from tests.support.software import write
 
-pytestmark = [needs_chromium, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, needs_chromium, pytest.mark.timeout(600)]
 MARKUP = '"><i>Q3</i> `x` & co'
 VALID = "suite=MLKEM768_X25519&lease=1h&reattest=30m&rotate_after=never&retain=30d"
 THREE = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"))

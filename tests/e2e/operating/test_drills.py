@@ -13,6 +13,8 @@ from keyquorum_core.drill_report import KINDS
 from keyquorum_core.errors import Reason
 from tests.support.cluster import Running
 
+pytestmark = pytest.mark.slow
+
 CANARY = "drill-canary"
 
 

@@ -23,7 +23,7 @@ from tests.support.boards.processes import cluster, opened, until
 
 __all__ = ["cluster"]
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 def words(cluster):

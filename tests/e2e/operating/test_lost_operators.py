@@ -22,7 +22,7 @@ from tests.support.cluster import eventually
 from tests.support.processes.operated import Operated, operated
 from tests.support.scenes.lost_operators import renew_documents, wait_a_week
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 ALL = ("ch-1", "ch-2", "de-1", "is-1", "jp-1")
 DECIDING = ALL[:4]
 

@@ -25,6 +25,8 @@ from tests.support.cluster import deciding, eventually, operator_of
 from tests.support.processes.operated import Operated, operated
 from tests.support.software import write
 
+pytestmark = pytest.mark.slow
+
 ALL = ("ch-1", "ch-2", "de-1", "is-1", "jp-1")
 
 
@@ -67,6 +69,7 @@ def epochs(running: Operated, key: str) -> dict[int, str]:
         return {each.epoch: each.state for each in client.key_epochs(key)}
 
 
+@pytest.mark.quick
 def test_a_key_is_rotated_under_a_job_and_its_old_epoch_ends_when_the_job_has(running: Operated, job: Path) -> None:
     made = running.client("key", "create", "k1", "--retain", "never")
     assert (made["epoch"], made["custodians"]) == (1, list(ALL))

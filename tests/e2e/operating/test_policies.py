@@ -12,6 +12,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.cluster import Running, deciding, eventually, operator_of
 
+pytestmark = pytest.mark.slow
+
 NOT_HERE = (
     '@id("own.no-workers") forbid (principal is Worker, action == Action::"release", resource)\n'
     'when { principal.provider == "this-machine" };\n'

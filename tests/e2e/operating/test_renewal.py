@@ -18,6 +18,8 @@ from tests.support import forked
 from tests.support.cluster import eventually
 from tests.support.processes.operated import Operated, operated
 
+pytestmark = pytest.mark.slow
+
 VICTIM = "de-1"
 OTHERS = ("ch-1", "ch-2", "is-1", "jp-1")
 

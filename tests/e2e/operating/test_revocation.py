@@ -20,6 +20,8 @@ from tests.support.ceremonies import refused
 from tests.support.cluster import Running, eventually
 from tests.support.software import write
 
+pytestmark = pytest.mark.slow
+
 
 def operator(running: Running, capfd: pytest.CaptureFixture[str], *arguments: str, status: int = 0) -> dict[str, Any]:
     layout = running.layout

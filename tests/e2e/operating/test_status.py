@@ -22,7 +22,7 @@ from tests.support.processes.aging import THREE
 from tests.support.processes.two_owners import add_hospital
 from tests.support.software import write
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 STORED = ("data", "grant", "service")
 DAY = 86400
 

@@ -28,7 +28,7 @@ from tests.support.custodian import (
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.scenes.ceremony_scene import CeremonyScene
 
-pytestmark = needs_softhsm
+pytestmark = [pytest.mark.slow, needs_softhsm]
 ME = "ch-1"
 
 

@@ -13,7 +13,7 @@ from keyquorum_local.layout import open_layout, program, set_workers
 from tests.support import forked
 from tests.support.cluster import KEY, Running, eventually, lay_out
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 def test_people_can_try_a_failure(tmp_path, job):

@@ -25,7 +25,7 @@ from tests.support.cluster import KEY, eventually, lay_out
 from tests.support.outside.network import OUTSIDE, proxy_to
 from tests.support.processes.operated import Operated
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 THREE = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"))
 
 

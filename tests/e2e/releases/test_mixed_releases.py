@@ -14,6 +14,8 @@ from tests.support import releases
 from tests.support.cluster import eventually
 from tests.support.processes.mixed import KEY, MixedCluster, mixed_cluster
 
+pytestmark = pytest.mark.slow
+
 CUSTODIANS = ("ch-1", "de-1", "is-1")
 
 

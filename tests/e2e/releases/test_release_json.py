@@ -15,6 +15,8 @@ from tests.support import forked
 from tests.support.cluster import Running
 from tests.support.json_members import collect
 
+pytestmark = pytest.mark.slow
+
 DATA = Path(__file__).parents[2] / "data"
 NAMES = re.compile(r"\[]\.packages\.|^prospects\.\[]\.refusals\.")
 """The names of a worker's packages, and of custodians that would refuse, are data."""

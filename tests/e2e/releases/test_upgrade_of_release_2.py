@@ -25,6 +25,8 @@ from tests.support.custodian import PASSPHRASE
 from tests.support.processes import two_owners
 from tests.support.processes.mixed import KEY, MixedCluster, mixed_cluster
 
+pytestmark = pytest.mark.slow
+
 CUSTODIANS, WORKER = ("ch-1", "de-1", "is-1"), "gpu-1"
 
 

@@ -22,6 +22,8 @@ from tests.support.ceremonies import Make
 from tests.support.custodian import CustodianProcess, start_custodian_process
 from tests.support.scenes.canary import CANARY, DRILL, REAL, CanaryScene
 
+pytestmark = pytest.mark.slow
+
 NAME = "ch-1"
 
 

@@ -25,6 +25,8 @@ from tests.support.custodian import THREE, Committee, build_committee
 from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene, refusal
 from tests.support.scenes.coordinator import Running
 
+pytestmark = pytest.mark.slow
+
 POLICY = KeyPolicy(rotate_after_seconds=3600, retain_seconds=600)
 
 
@@ -238,6 +240,7 @@ async def test_a_scheduled_ceremony_that_waits_for_an_admin_holds_up_no_other_wo
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_room", [True, False])
 async def test_a_custodian_that_does_not_approve_its_own_repair_holds_up_no_other_repair(
     scene: CeremonyScene, monkeypatch: pytest.MonkeyPatch, has_room: bool
@@ -365,6 +368,7 @@ async def test_another_coordinator_learns_of_keys_and_goes_on_with_them(scene: C
     assert scene.root(3)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("step", ["share", "deliver", "confirm", "activate"])
 async def test_another_coordinator_finishes_what_the_first_began(
     scene: CeremonyScene, monkeypatch: pytest.MonkeyPatch, step: str

@@ -24,6 +24,8 @@ from tests.support.fakes.fake_ceremonies import FakeCeremonies, start_committee
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Owner, Running, claim, make_folder, plan_envelope, run_job
 
+pytestmark = pytest.mark.slow
+
 STEPS = ["propose", "share", "deliver", "confirm", "activate"]
 
 

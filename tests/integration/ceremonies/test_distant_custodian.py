@@ -23,6 +23,8 @@ from tests.support.ceremonies import Make
 from tests.support.custodian import THREE, build_committee
 from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene
 
+pytestmark = pytest.mark.slow
+
 FAR = "ch-1"
 
 

@@ -27,6 +27,8 @@ from tests.support import policies
 from tests.support.scenes.drilling import CANARY, REAL, DrillScene, drill_documents, open_drills
 from tests.support.scenes.ledger_log import all_leaves
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def scene(tmp_path: Path) -> AsyncIterator[DrillScene]:

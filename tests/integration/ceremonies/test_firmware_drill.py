@@ -2,6 +2,8 @@
 nothing.
 """
 
+import pytest
+
 from keyquorum_core.attestation.sev_snp import appraisal
 from keyquorum_core.drill_report import DrillOutcome
 from keyquorum_core.errors import Reason
@@ -10,6 +12,8 @@ from keyquorum_protos.v1.firmware_drill_pb2 import JudgeWorkerRequest
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import FirmwareDrillStub
 from tests.support.scenes.coordinator import refusal
 from tests.support.scenes.drilling import REAL, open_drills
+
+pytestmark = pytest.mark.slow
 
 
 async def test_the_firmware_drill(tmp_path, monkeypatch):

@@ -7,6 +7,8 @@ import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import pytest
+
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_custodian.server.serve import CustodianServer
@@ -16,6 +18,8 @@ from tests.support.ceremonies import Make
 from tests.support.custodian import build_committee
 from tests.support.scenes.coordinator import Caller, Running
 from tests.support.scenes.releases_made import release_count
+
+pytestmark = pytest.mark.slow
 
 
 class Clock:

@@ -17,6 +17,8 @@ from tests.support.direct import DirectFanout, end_of
 from tests.support.outside.postgres import postgres
 from tests.support.scenes.ceremony_kinds import ApprovingLink
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def database():

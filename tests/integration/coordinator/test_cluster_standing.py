@@ -14,6 +14,8 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.custodian import Committee, build_committee
 from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory: pytest.TempPathFactory) -> Committee:

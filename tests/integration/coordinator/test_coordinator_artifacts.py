@@ -21,6 +21,8 @@ from keyquorum_runtime.rpc.sending import answer_to
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Running, claim, refusal, run_job, submit
 
+pytestmark = pytest.mark.slow
+
 BUNDLE = os.urandom(300_000)
 
 

@@ -123,6 +123,7 @@ def test_a_misspelt_or_senseless_configuration_is_refused(tmp_path: Path, change
         load_config(tmp_path / "c")
 
 
+@pytest.mark.slow
 def test_serving_without_a_roster_says_what_is_missing(tmp_path: Path) -> None:
     make(tmp_path / "c")
     done = subprocess.run(
@@ -145,6 +146,7 @@ async def committee() -> AsyncIterator[FakeCommittee]:
     await committee.stop()
 
 
+@pytest.mark.slow
 async def test_serve_announces_itself_logs_json_and_status_reaches_it(tmp_path: Path, committee: FakeCommittee) -> None:
     config = make_folder(tmp_path / "c", committee)
     process = Process(config)

@@ -41,6 +41,7 @@ def test_the_revisions_it_knows_are_those_of_its_scripts() -> None:
     assert tuple(script.revision for script in scripts.walk_revisions())[::-1] == migrations.REVISIONS
 
 
+@pytest.mark.slow
 def test_a_database_of_the_first_release_gets_the_same_schema_as_a_new_one(engine: Engine, tmp_path: Path) -> None:
     released = make_engine(f"sqlite:///{ReleaseData('release_1', tmp_path).cluster / 'coordinator' / 'coordinator.db'}")
     assert migrations.current_revision(released) == migrations.REVISIONS[0]

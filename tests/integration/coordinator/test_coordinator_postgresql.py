@@ -22,6 +22,8 @@ from tests.support.outside.postgres import Postgres, Wire, bouncer
 from tests.support.scenes.coordinator import new_job
 from tests.support.scenes.ledger_log import NOW, add, all_leaves, leaf, make_config, make_log
 
+pytestmark = pytest.mark.slow
+
 JOB = new_job()
 
 

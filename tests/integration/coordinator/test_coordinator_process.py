@@ -93,6 +93,7 @@ async def test_stopping_sends_those_who_wait_away_at_once(
         await caller.close()
 
 
+@pytest.mark.slow
 async def test_metrics_show_jobs_releases_and_circuits(tmp_path: Path, committee: FakeCommittee, owner: Owner) -> None:
     running = await Running.start(tmp_path / "metrics", committee)
     address = running.server.metrics.serve("127.0.0.1:0")

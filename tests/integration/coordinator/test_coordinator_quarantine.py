@@ -22,6 +22,8 @@ from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim, refusal, run_job
 from tests.support.scenes.ledger_log import all_leaves
 
+pytestmark = pytest.mark.slow
+
 REFUSED = RefusedError(Reason.DEBUG_ENABLED, "debugging is allowed", details={"quarantine": "1"})
 
 

@@ -12,6 +12,8 @@ from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.scenes.coordinator import Running, make_folder, refusal, run_job, submit
 
+pytestmark = pytest.mark.slow
+
 
 class Clock:
     ahead = 0

@@ -24,6 +24,8 @@ from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, cla
 from tests.support.scenes.ledger_log import all_leaves
 from tests.support.vendor import MEASUREMENT, development_chip
 
+pytestmark = pytest.mark.slow
+
 HARDWARE = f"sev-snp:{development_chip().chip_id.hex()}"
 JOB = "a" * 26
 
@@ -93,6 +95,7 @@ async def test_a_revoked_owner_loses_its_jobs_and_submits_none(running: Running)
     assert (await running.server.jobs.get(mine)).state == "cancelled"
 
 
+@pytest.mark.quick
 async def test_a_job_revoked_before_it_is_submitted_is_refused(running: Running) -> None:
     alice, ops = running.caller("owner", "alice"), running.caller("operator", "ops")
     job, manifest = Owner().manifest()
@@ -101,6 +104,7 @@ async def test_a_job_revoked_before_it_is_submitted_is_refused(running: Running)
     assert (await refusal(alice.jobs.Get(pb.GetJobRequest(job_id=job)))).reason is Reason.NOT_FOUND
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("target", ["hardware", "measurement", "worker"])
 async def test_what_a_worker_showed_is_revoked_and_it_gets_no_jobs_until_that_is_lifted(
     running: Running, target: str

@@ -21,6 +21,8 @@ from keyquorum_runtime.rpc.errors import from_rpc_error, from_status, to_status
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, claim, refusal, run_job, submit
 
+pytestmark = pytest.mark.slow
+
 BUNDLE = os.urandom(300_000)
 
 
@@ -170,6 +172,7 @@ async def test_roles_are_held_to_their_methods(running: Running, alice: Caller, 
     assert all(each.described_at for each in status.custodians)
 
 
+@pytest.mark.quick
 async def test_somebody_elses_job_looks_like_none(running: Running, owner: Owner, alice: Caller) -> None:
     job = await submit(alice, owner)
     bob = running.caller("owner", "bob")
@@ -188,6 +191,7 @@ async def test_somebody_elses_job_looks_like_none(running: Running, owner: Owner
     assert not (await bob.jobs.List(pb.ListJobsRequest())).jobs
 
 
+@pytest.mark.quick
 async def test_a_worker_touches_only_the_job_it_holds(
     running: Running, owner: Owner, alice: Caller, worker: Caller
 ) -> None:
@@ -215,6 +219,7 @@ async def test_a_worker_touches_only_the_job_it_holds(
 # -- releases --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 async def test_two_of_five_down_still_opens_and_three_is_a_refusal_naming_them(
     running: Running, committee: FakeCommittee, owner: Owner, alice: Caller
 ) -> None:

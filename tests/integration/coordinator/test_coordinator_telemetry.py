@@ -25,6 +25,8 @@ from tests.support.jobs.artifacts import Teller
 from tests.support.scenes.coordinator import Owner, Running, run_job
 from tests.support.scenes.ledger_log import all_leaves
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def running(tmp_path: Path) -> AsyncIterator[Running]:

@@ -37,6 +37,8 @@ from tests.support.custodian import Committee, build_committee
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim
 from tests.support.scenes.ledger_log import all_leaves
 
+pytestmark = pytest.mark.slow
+
 
 class Scene:
     def __init__(self, committee: Committee, running: Running) -> None:

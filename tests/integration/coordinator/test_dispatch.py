@@ -21,6 +21,8 @@ from keyquorum_runtime.rpc.errors import from_status, to_status
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, claim, refusal, run_job, submit
 
+pytestmark = pytest.mark.slow
+
 
 async def give_up(worker: Caller, job: str, error: KeyquorumError) -> str:
     """Report an error instead of a result. Returns the job's state afterwards."""
@@ -32,6 +34,7 @@ async def waits_for(alice: Caller, job: str) -> str:
     return (await alice.jobs.Get(pb.GetJobRequest(job_id=job))).waits_for
 
 
+@pytest.mark.quick
 async def test_a_job_waits_for_its_start_and_holds_up_no_other(running, owner, alice):
     start, dispatcher = int(time.time()) + 600, running.server.job_requests.dispatcher
     later = await run_job(owner, alice, not_before=start, not_after=start + 600)

@@ -20,6 +20,8 @@ from keyquorum_runtime.rpc.errors import to_status
 from tests.support.jobs.releases import ask, proceeds, ready
 from tests.support.scenes.coordinator import Running, refusal
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def running(tmp_path, committee, monkeypatch):
@@ -48,6 +50,7 @@ async def started(running, owner, alice, nodes=2):
     return job, ranks
 
 
+@pytest.mark.quick
 async def test_a_roster_that_permits_older_releases_refuses_the_job(running, owner):
     with pytest.raises(RefusedError, match="cluster id"):
         await running.checked(owner.manifest(options=JobOptions(nodes=2))[1])
@@ -166,6 +169,7 @@ async def test_only_a_rank_reaches_what_the_ranks_store(running, owner, alice):
     assert [(await refusal(each)).reason for each in refused] == [Reason.ROLE] * 5
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("kind", ["part-1", "log-1"])
 async def test_the_owner_of_a_job_does_not_learn_the_size_of_a_part(running, owner, alice, kind):
     """A job could put granted data into that size, and so pass a grant's limits and its review."""
@@ -296,7 +300,7 @@ async def test_a_slow_call_of_an_earlier_rank_does_not_end_the_next_attempt(
     assert [await proceeds(worker, each) for each in new] == [True, True]
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["silence", "broken link"])
 @pytest.mark.parametrize(("day", "last"), [(86400, "failed"), (1, "ready")])
 async def test_a_job_that_saves_a_checkpoint_and_always_fails_ends(running, owner, alice, day, last, how, monkeypatch):

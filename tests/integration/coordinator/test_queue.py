@@ -18,6 +18,8 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim, refusal, run_job, submit
 
+pytestmark = pytest.mark.slow
+
 IMAGE = "sha256:" + "1" * 64
 FULL = UnavailableError(Reason.STORAGE, "no space left")
 
@@ -47,6 +49,7 @@ async def running(tmp_path, committee):
     await running.stop()
 
 
+@pytest.mark.quick
 async def test_owners_share_by_gpus_and_priorities_order_only_their_own_jobs(
     running, owner, alice, worker, monkeypatch
 ):
@@ -83,6 +86,7 @@ async def test_a_job_goes_where_its_image_is_cached_and_else_to_the_smallest_mac
         assert await ready(owner, alice, options=JobOptions(image=IMAGE)) == await asking[name]
 
 
+@pytest.mark.quick
 async def test_lists_and_metrics_name_what_is_missing(running, owner, alice, worker):
     job = await ready(owner, alice, options=JobOptions(image=IMAGE))
     assert (await refusal(claim(worker))).reason is Reason.NOT_FOUND  # as a worker of release 0.1 asks
@@ -116,6 +120,7 @@ async def test_pages_end_at_a_size_and_the_client_reads_them_all(owner, alice, m
     ] == jobs
 
 
+@pytest.mark.quick
 async def test_only_the_worker_of_a_job_reaches_its_checkpoint_and_log(running, owner, alice, worker, monkeypatch):
     job, another = await ready(owner, alice), await ready(owner, alice)
     stranger = running.caller("worker", "w2")
@@ -150,6 +155,7 @@ async def test_checkpoints_outlast_many_crashes_but_no_quarantine(running, owner
     assert not (await claim(running.caller("worker", "w2"))).checkpoints.stored
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("then", ["completes", "restarts", "is silent", "goes on"])
 async def test_a_cancelled_job_ends_as_cancelled_whatever_its_worker_does(running, owner, alice, worker, then):
     job, keys = await run_job(owner, alice, not_after=int(time.time()) + 9000), Worker()
@@ -176,6 +182,7 @@ async def test_a_cancelled_job_ends_as_cancelled_whatever_its_worker_does(runnin
     assert (last.state, last.detail) == ("cancelled", "enough")
 
 
+@pytest.mark.quick
 async def test_a_shared_folder_is_its_owners_and_stays_while_a_job_needs_it(running, owner, alice, worker, monkeypatch):
     first = await ready(owner, alice)
     sharing = JobOptions(folder_of=first)

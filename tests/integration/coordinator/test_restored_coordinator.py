@@ -43,6 +43,8 @@ from tests.support.scenes.changes import owners_change
 from tests.support.scenes.coordinator import make_folder, refusal, write_roster
 from tests.support.scenes.ledger_log import all_leaves, leaf
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 async def scene(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Scene]:

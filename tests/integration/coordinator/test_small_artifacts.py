@@ -20,6 +20,8 @@ from tests.support.fakes.fake_ceremonies import start_committee
 from tests.support.jobs.artifacts import OUTPUT, Scene, commit_while_a_worker_waits
 from tests.support.scenes.coordinator import Running, claim, make_folder, refusal, submit
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def committee():
@@ -105,6 +107,7 @@ async def test_one_call_ends_a_job_and_one_returns_all_of_it(scene):
     assert not (await scene.alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=scene.job))).artifacts
 
 
+@pytest.mark.quick
 async def test_nothing_of_a_refused_end_is_stored(scene):
     request = await scene.until_the_end()
     scene.teller.made.clear()
@@ -197,6 +200,7 @@ async def test_a_worker_that_came_into_quarantine_while_it_waited_gets_no_job(sc
     assert (await scene.running.server.jobs.get(scene.job)).state == "ready"
 
 
+@pytest.mark.quick
 async def test_only_the_owner_waits_for_the_outcome_and_only_for_a_moment(scene, monkeypatch):
     end = await scene.until_the_end()
     request = pb.GetOutcomeRequest(job_id=scene.job, small=["result"], wait=True)

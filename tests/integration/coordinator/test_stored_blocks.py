@@ -42,6 +42,8 @@ from tests.support.outside import s3
 from tests.support.rights.uploads import ALICE, BLOCKS, DIGESTS, header_of
 from tests.support.scenes.coordinator import Running, claim, refusal, run_job
 
+pytestmark = pytest.mark.slow
+
 HEADER = header_of()
 NAME = pb.DataSetName(name=HEADER.digest)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from typer.testing import CliRunner
 
 from keyquorum_custodian.cli import app
@@ -20,6 +21,7 @@ def run(*arguments):
     return done.stdout
 
 
+@pytest.mark.slow
 def test_the_custodians_record_and_the_files_are_put_together(tmp_path):
     committee = build_committee(tmp_path / "custodians")
     vault = tmp_path / "vault"

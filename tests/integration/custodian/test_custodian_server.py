@@ -42,6 +42,8 @@ from tests.support.ledger import update_message
 from tests.support.scenes.releases_made import release_count
 from tests.support.vendor import bulletin, reference_json
 
+pytestmark = pytest.mark.slow
+
 NAME = "ch-1"
 SECRETS: list[bytes] = []
 """The secrets of the custodian under test. Tests search for them in places where they must not appear."""

@@ -17,6 +17,7 @@ from tests.support.logs.reads_in_a_fork import fork, witnessed
 from tests.support.rights.teams import own
 
 __all__ = ["own"]
+pytestmark = pytest.mark.slow
 APART = f"alice ({'a' * 64})"
 
 

@@ -12,6 +12,8 @@ from keyquorum_protos.v1 import drills_pb2_grpc as rpc
 from tests.support.custodian import start_custodian_process
 from tests.support.scenes.canary import CANARY, DRILL, REAL, CanaryScene
 
+pytestmark = pytest.mark.slow
+
 COUNT = runpy.run_path(str(Path(__file__).parents[3] / "scripts/count_loaded.py"))
 NAME = "ch-1"
 DRILLS = "keyquorum_custodian.drills"

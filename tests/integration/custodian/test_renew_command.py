@@ -12,6 +12,8 @@ from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.operators.roster import open_card
 from tests.support.custodian import PASSPHRASE, build_committee, custodian_command, start_custodian_process
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 

@@ -28,6 +28,8 @@ from tests.support.custodian import PASSPHRASE, Committee, build_committee, cust
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.scenes.restoring import KEY, all_say, approve, back_up, enrol
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 

@@ -23,6 +23,8 @@ from tests.support.scenes.coordinator import Running, write_roster
 from tests.support.scenes.restoring import approve as approve_restore
 from tests.support.scenes.restoring import back_up, wreck_and_restore
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 

@@ -31,6 +31,8 @@ from tests.support.custodian import custodian_command as command
 from tests.support.faults.memory import can_read_memory, find_in_memory
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 
+pytestmark = pytest.mark.slow
+
 NAME = "ch-1"
 
 

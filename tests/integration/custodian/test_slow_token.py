@@ -3,6 +3,8 @@
 import asyncio
 import threading
 
+import pytest
+
 from keyquorum_custodian.keystore.rekey import reseal
 from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
@@ -12,6 +14,8 @@ from keyquorum_custodian.server.calls.services import CustodianService
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.custodian import build_committee
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
+
+pytestmark = pytest.mark.slow
 
 
 @needs_softhsm

@@ -17,7 +17,7 @@ from tests.support.ceremonies import Destroy, Make, derived
 from tests.support.custodian import PASSPHRASE, THREE, build_committee
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 
-pytestmark = needs_softhsm
+pytestmark = [pytest.mark.slow, needs_softhsm]
 ME, SEEDS = "ch-1", "keyquorum seed ch-1"
 
 

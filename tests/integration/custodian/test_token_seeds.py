@@ -33,7 +33,7 @@ from tests.support.scenes.slots import logged, slot_request
 
 __all__ = ["clock", "committee", "custodians", "token"]
 
-pytestmark = needs_softhsm
+pytestmark = [pytest.mark.slow, needs_softhsm]
 
 
 def in_token(committee: Committee) -> int:

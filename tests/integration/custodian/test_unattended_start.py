@@ -24,6 +24,8 @@ from keyquorum_runtime.tls.certificates import DAY
 from tests.support import forked
 from tests.support.outside.postgres import postgres
 
+pytestmark = pytest.mark.slow
+
 BIN = Path(sys.executable).parent
 PASSPHRASE = "a long enough passphrase"
 

@@ -34,6 +34,8 @@ from tests.support.logs.witnesses import Scene, outcomes
 from tests.support.scenes.coordinator import Owner, Running
 from tests.support.scenes.lost_operators import next_roster
 
+pytestmark = pytest.mark.slow
+
 ALL = dict.fromkeys(("ch-1", "is-1", "no-1"), "share")
 
 

@@ -24,6 +24,7 @@ from tests.support.restores.ledger import Scene, eventually, make_folder_with
 from tests.support.scenes.ledger_log import all_leaves, leaf
 
 __all__ = ["admins_approve_everything", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

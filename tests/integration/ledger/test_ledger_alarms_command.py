@@ -20,6 +20,8 @@ from tests.support.custodian import (
     start_custodian_process,
 )
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 

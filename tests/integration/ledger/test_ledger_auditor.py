@@ -69,6 +69,7 @@ async def test_a_log_is_read_only_as_far_as_it_was_cosigned(running: Running) ->
     assert (done.size, seen) == (300, [leaf(number) for number in range(300)])
 
 
+@pytest.mark.slow
 async def test_a_monitor_follows_a_log_that_grows_under_it(running: Running, tmp_path: Path) -> None:
     await running.cosign()
     state = WatchState(tmp_path / "state", tmp_path / "evidence")

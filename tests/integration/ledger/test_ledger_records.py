@@ -40,6 +40,8 @@ from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim, plan_envelope, run_job
 from tests.support.scenes.ledger_log import all_leaves
 
+pytestmark = pytest.mark.slow
+
 BUNDLE = b"bundle" * 1000
 
 

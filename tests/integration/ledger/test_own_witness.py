@@ -23,6 +23,8 @@ from keyquorum_core.ledger.notes import Note, parse_note, parse_signature_lines
 from keyquorum_core.ledger.witness_keys import WitnessKeys
 from tests.support.ledger import MemoryLog
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_800_000_000
 NAME = "witness.example/w1"
 SECRET = "only for tests"

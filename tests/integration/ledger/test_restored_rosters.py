@@ -16,6 +16,7 @@ from tests.support.restores.data import backed_up
 __all__ = ["older"]
 
 
+@pytest.mark.slow
 async def test_a_liar_cannot_spoil_the_second_roster_after_a_restore(older, monkeypatch):
     restore, committee = backed_up(older), older.committee
     await next_roster(older, oldest_release=RELEASE)

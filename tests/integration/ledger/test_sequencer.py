@@ -173,6 +173,7 @@ async def test_who_goes_away_loses_no_leaf_and_stops_nobody(tmp_path: Path) -> N
 # -- proofs and tiles --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_every_proof_holds_across_sealing_and_restarts(tmp_path: Path) -> None:
     config, log = make_log(tmp_path)
     handed_out = HandedOut()
@@ -492,6 +493,7 @@ def test_a_database_that_is_rolled_back_under_a_running_log_stops_it(tmp_path: P
 # -- two at once -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_two_sequencers_at_once_write_one_log(tmp_path: Path) -> None:
     config, first = make_log(tmp_path)
     second = open_log(config)

@@ -37,6 +37,8 @@ from tests.support.outside.postgres import Postgres
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim, make_folder, new_job, run_job
 from tests.support.scenes.ledger_log import NOW, HandedOut, add, all_leaves, leaf, make_log, request
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 
 

@@ -187,6 +187,7 @@ async def test_only_this_one_path_and_method(listening: Listening) -> None:
     assert (await listening.client.post("/")).status_code == 404
 
 
+@pytest.mark.slow
 async def test_many_at_once_leave_one_history(listening: Listening) -> None:
     """The first request advances the witness, and the others conflict. The witness never cosigns two histories."""
     log = listening.log

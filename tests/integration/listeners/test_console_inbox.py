@@ -11,6 +11,7 @@ from tests.support.boards.lying_board import founded, made
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
 
 __all__ = ["founded", "made"]
+pytestmark = pytest.mark.slow
 
 
 @needs_chromium

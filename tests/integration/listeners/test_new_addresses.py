@@ -15,6 +15,7 @@ from keyquorum_runtime.joining.moving import with_member
 from tests.support.boards.new_addresses import join_without_port, scene, workers
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def setting(scene, file, name="coordinator"):

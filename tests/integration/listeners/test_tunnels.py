@@ -141,6 +141,7 @@ async def test_it_finds_each_coordinator_behind_a_load_balancer_and_one_that_ret
         assert one.link.connections == other.link.connections == 1
 
 
+@pytest.mark.slow
 async def test_it_connects_again_after_a_cut_and_carries_large_messages(committee):
     async with coordinator(committee) as end:
         with balancer_of(end.port) as front:

@@ -3,6 +3,7 @@
 from functools import partial
 from unittest.mock import AsyncMock, Mock
 
+import pytest
 from sqlalchemy import update
 
 from keyquorum_coordinator.ceremonies.driver import Driver
@@ -20,6 +21,7 @@ from tests.support.restores.data import _destroy, moved, recover, restore, store
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["moved", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 async def plant(scene, moved, signer):

@@ -18,6 +18,7 @@ from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
 
 __all__ = ["lost", "moved", "owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
+pytestmark = pytest.mark.slow
 
 FOR_ALICE = 'acts_for = "alice"\n'
 
@@ -68,6 +69,7 @@ async def test_a_retired_owner_hides_no_copy(scene, owners, moved):
         await fails(Reason.UNKNOWN_OWNER, store.connection.unary(store._stub.Announce, request))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("call", [announce, remove])
 async def test_a_failing_store_is_not_taken_for_one_without_a_copy(scene, lost, monkeypatch, call):
     async with connect(scene) as alice, bobs_profile(scene) as bob:

@@ -16,8 +16,10 @@ from tests.support.rights.stored_data import announce
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["scene", "upgraded_cluster", "without_timers"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("cause", ["receipt", "restore"])
 async def test_a_header_of_an_erased_epoch_replaces_no_good_one(scene, tmp_path, monkeypatch, cause):
     await pushed(scene, tmp_path)

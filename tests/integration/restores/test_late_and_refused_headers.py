@@ -23,8 +23,10 @@ from tests.support.rights.stored_data import announce, seal
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["lost", "moved", "owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("harm", ["replace", "remove"])
 async def test_a_full_cache_lets_no_retired_key_destroy_data(scene, owners, tmp_path, harm):
     backup, real = await pushed(scene, tmp_path), read_sealed(tmp_path / "d.kqs")

@@ -3,6 +3,8 @@
 from functools import partial
 from unittest.mock import AsyncMock
 
+import pytest
+
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
 from keyquorum_coordinator.api.data_store import DataStoreService
@@ -32,6 +34,7 @@ from tests.support.rights.stored_data import announce
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["lost", "moved", "owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
+pytestmark = pytest.mark.slow
 
 
 async def test_one_custodian_neither_invents_nor_hides_an_erasure(scene, moved, monkeypatch):

@@ -13,8 +13,10 @@ from tests.support.keys.live_cluster import connect, fails, scene, upgraded_clus
 from tests.support.restores.data import _destroy, moved, recover, restore, stored_epoch
 
 __all__ = ["moved", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("erased", ["before", "after"])
 async def test_the_data_opens_whether_the_erasure_is_before_or_after_the_restore(
     scene, moved, tmp_path, monkeypatch, erased

@@ -28,6 +28,7 @@ from tests.support.rights.stored_data import announce
 from tests.support.scenes.ceremony_scene import refusal
 
 __all__ = ["owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
+pytestmark = pytest.mark.slow
 
 FOR_ALICE = 'acts_for = "alice"\n'
 
@@ -44,6 +45,7 @@ async def test_a_members_copy_counts_although_the_backup_lacks_the_team(scene, t
     assert await opened(connect(scene), tmp_path) == "x"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("transfers", [1, 2])
 async def test_an_heirs_copy_counts_although_the_backup_lacks_the_transfer(scene, owners, tmp_path, transfers):
     backup, last = await pushed(scene, tmp_path), owners.alice
@@ -59,6 +61,7 @@ async def test_an_heirs_copy_counts_although_the_backup_lacks_the_transfer(scene
     assert await opened(bobs_profile(scene, FOR_ALICE), tmp_path) == "x"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("harm", ["replace", "remove"])
 async def test_a_key_that_was_retired_after_the_backup_destroys_nothing(scene, owners, tmp_path, harm):
     backup, real = await pushed(scene, tmp_path), read_sealed(tmp_path / "d.kqs")

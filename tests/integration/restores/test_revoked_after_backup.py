@@ -12,8 +12,10 @@ from tests.support.restores.data import lie, next_list, pushed, restore, stored_
 from tests.support.rights.stored_data import announce
 
 __all__ = ["scene", "upgraded_cluster", "without_timers"]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("harm", ["replace", "remove"])
 async def test_a_key_that_was_revoked_after_the_backup_destroys_nothing(scene, tmp_path, monkeypatch, harm):
     backup, real = await pushed(scene, tmp_path), read_sealed(tmp_path / "d.kqs")

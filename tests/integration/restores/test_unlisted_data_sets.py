@@ -16,6 +16,7 @@ from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
 
 __all__ = ["lost", "moved", "owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
+pytestmark = pytest.mark.slow
 
 
 async def test_only_a_signed_removal_deletes_a_data_set_that_the_database_lacks(scene, lost):

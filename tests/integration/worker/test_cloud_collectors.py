@@ -27,6 +27,8 @@ from tests.support.machines.tpm_worker import machine
 from tests.support.vendors import azure, clouds
 from tests.support.vendors.clouds import BINDING, appraised, http_service
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def vm(tmp_path_factory):

@@ -47,6 +47,7 @@ from tests.support.vendors.vendor_services import DAY, appoint, pcs_answers
 __all__ = ["scene"]
 
 
+@pytest.mark.slow
 def test_evidence_is_accepted_with_the_bundle_whatever_the_worker_had(scene):
     assert scene.refresh().problems == {}
     assert not any(map(complete, scene.bare.items))
@@ -58,6 +59,7 @@ def test_evidence_is_accepted_with_the_bundle_whatever_the_worker_had(scene):
         assert scene.endorsed(EvidenceDocument.parse(once)) == once
 
 
+@pytest.mark.slow
 def test_only_what_is_due_is_fetched_and_only_once_for_all_workers(scene):
     scene.needs(*scene.bare.items, worker="gpu-2")
     assert len(scene.refresh().files) == len(scene.services.asked)
@@ -68,6 +70,7 @@ def test_only_what_is_due_is_fetched_and_only_once_for_all_workers(scene):
     assert kinds == {"amd-crl", "intel-tcb", "intel-qe", "intel-crl", "intel-root-crl", "nvidia-ocsp"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [
@@ -108,6 +111,7 @@ def test_a_long_rate_limit_outlasts_the_round_and_holds_up_no_other_vendor(scene
     assert scene.refresh().problems == {}
 
 
+@pytest.mark.slow
 def test_answers_that_are_forged_old_or_for_another_machine_replace_nothing(scene):
     first, vendor, services = scene.refresh(), development_vendor(), scene.services
     other = vendor.chip(now=composite.NOW - DAY)
@@ -128,6 +132,7 @@ def test_answers_that_are_forged_old_or_for_another_machine_replace_nothing(scen
     assert all(second.files[name] == first.files[name] for name in second.problems)
 
 
+@pytest.mark.slow
 def test_the_operator_chooses_intels_tcb_data_and_a_new_choice_applies_at_once(scene):
     def choose(setting):
         scene.services.settings = [f"intel_tcb = {setting}"]
@@ -205,6 +210,7 @@ def test_real_devices_name_their_rims():
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("news", NEWS)
 def test_a_host_cannot_hide_a_revocation_behind_older_collateral(scene, news):
     publish, reason = NEWS[news]
@@ -221,6 +227,7 @@ def test_a_host_cannot_hide_a_revocation_behind_older_collateral(scene, news):
     assert caught.value.reason is reason
 
 
+@pytest.mark.slow
 def test_nor_behind_an_exception_that_waiting_reference_values_have_ended(scene):
     scene.refresh()
     old, body = scene.endorsed(scene.bare), composite.reference_body()
@@ -261,6 +268,7 @@ def test_a_stolen_signing_key_cannot_revoke_machines(scene):
     check_against(bundle, shown.to_bytes(), scene.reference, now)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["CertRevoked", "No matching TCB level", "QE MRSIGNER mismatch"])
 @pytest.mark.parametrize("name", [f"intel-tcb.{intel_vendor.FMSPC.hex()}", "intel-qe"])
 def test_nor_with_a_file_that_the_verifying_library_quotes_in_its_error(scene, name, words):
@@ -276,6 +284,7 @@ def test_nor_with_a_file_that_the_verifying_library_quotes_in_its_error(scene, n
     assert caught.value.reason is Reason.SIGNATURE
 
 
+@pytest.mark.slow
 def test_a_new_date_does_not_make_an_earlier_tcb_recovery_newer(scene):
     def check(**changes):
         scene.services.intel(levels=[intel_vendor.tcb_level("OutOfDate")], **changes)
@@ -390,6 +399,7 @@ def test_metrics_show_the_first_end(scene):
     assert registry.get_sample_value("keyquorum_coordinator_collateral_expires", {"kind": "amd-crl"}) == span.expires_at
 
 
+@pytest.mark.slow
 async def test_a_worker_waits_for_its_bundle_and_keeps_it_against_the_coordinator(scene, monkeypatch):
     monkeypatch.setattr(at_worker, "_EVERY", 0)
     scene.refresh()

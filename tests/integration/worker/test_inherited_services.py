@@ -30,9 +30,10 @@ from tests.support.rights.services import Owners, owners
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["older", "owners", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("by_operators", [(False, False), (True, False), (False, True)])
 async def test_a_revoked_signer_counts_only_if_owners_have_signed_every_step(owners, by_operators):
     first, second = owners.new("alice"), owners.new("alice")
@@ -59,6 +60,7 @@ async def test_what_an_heir_has_signed_for_a_name_passes_to_the_next_heir(owners
     await owners.expect(service, runs=False)
 
 
+@pytest.mark.quick
 async def test_a_later_owner_of_a_name_gets_no_services_of_the_earlier_ones(owners):
     first = owners.new("alice")
     service = await owners.service(first)
@@ -78,6 +80,7 @@ async def test_a_service_of_the_last_release_runs_unless_it_was_revoked_then(old
     await owners.expect(revoked, runs=False)
 
 
+@pytest.mark.quick
 async def test_the_coordinator_cannot_make_a_caller_take_itself_for_an_heir(owners, monkeypatch):
     """Alice would sign under her own identity, and report the change as one of the lab."""
     lab = owners.new("lab")
@@ -115,6 +118,7 @@ async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners
         await owners.expect(each, runs=False)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("command", ["revoke the name", "revoke the id", "create", "create after the recovery"])
 async def test_an_agent_runs_only_what_a_recovery_passes_on(owners, command):

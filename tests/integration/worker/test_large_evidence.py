@@ -2,10 +2,14 @@
 
 from dataclasses import replace
 
+import pytest
+
 from keyquorum_core.attestation.evidence import MAX_DOCUMENT_BYTES, EvidenceDocument
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.scenes.coordinator import Worker, claim, refusal, run_job
+
+pytestmark = pytest.mark.slow
 
 
 async def test_the_largest_document_reaches_the_custodians_and_a_larger_one_is_refused(owner, alice, worker):

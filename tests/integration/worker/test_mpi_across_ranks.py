@@ -11,6 +11,8 @@ import pytest
 from tests.support.machines import lan
 from tests.support.machines.ranks_on_lan import ask_all, connect, run_all, started
 
+pytestmark = pytest.mark.slow
+
 EXAMPLE = Path(__file__).parents[3] / "examples" / "mpi_state_vector" / "main.py"
 PYTHON = "/usr/bin/python3"
 

@@ -10,6 +10,8 @@ from keyquorum_gpu_worker import worker as workers
 from keyquorum_gpu_worker.config import load_config
 from tests.support.fakes.fake_worker_service import FakeCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Enclosing(FakeCluster):
     older = False

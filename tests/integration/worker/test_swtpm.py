@@ -22,6 +22,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.offline.verdicts.tpm2 import judge_tpm2
 from tests.support.machines.swtpm import AttestationKey, Manufacturer, Swtpm, tools_file
 
+pytestmark = pytest.mark.slow
+
 BINDING = bytes(range(64))
 BOOT = {0: b"\x10" * 32, 4: b"\x14" * 32, 7: b"\x17" * 32}
 """What a machine's firmware measures, by PCR."""

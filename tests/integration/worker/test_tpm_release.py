@@ -34,6 +34,8 @@ from tests.support.machines.swtpm import Manufacturer, require_pytss
 from tests.support.machines.tpm_worker import BOOT, HANDLE, Machine, Registrar, activate, machine, show
 from tests.support.vendor import MEASUREMENT, bulletin, development_chip, inventory_json, reference_json
 
+pytestmark = pytest.mark.slow
+
 FIRMWARE = "2019102300163636"
 """What swtpm says in quotes by a key below the endorsement key."""
 

@@ -17,6 +17,8 @@ from keyquorum_gpu_worker.worker import Worker
 from keyquorum_runtime.rpc.retry import Backoff
 from tests.support.fakes.fake_worker_service import FakeCluster, FakeJob
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[FakeCluster]:

@@ -36,6 +36,8 @@ from keyquorum_gpu_worker.worker import Worker
 from tests.support import forked
 from tests.support.fakes.fake_worker_service import Custodian, FakeCluster, FakeJob
 
+pytestmark = pytest.mark.slow
+
 MAIN = b"""
 import hashlib, os, pathlib
 data = pathlib.Path("data/input.bin").read_bytes()
@@ -411,7 +413,7 @@ async def test_command_says_when_it_is_ready_and_how_the_job_ended(
     assert job.log() == "hello\n"
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("number", "drain"),
     [(signal.SIGTERM, "0.5"), (signal.SIGINT, "60"), (signal.SIGQUIT, "60"), (signal.SIGUSR1, "60")],
@@ -454,7 +456,7 @@ def files_with(marker: bytes, top: Path) -> list[Path]:
 STEPS = ["claimed", "attesting", "downloading", "running", "uploading", "completing"]
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("step", STEPS)
 async def test_worker_killed_at_any_step_is_restarted_and_does_the_job(
     cluster: FakeCluster, start: Start, tmp_path: Path, scratch: Path, step: str

@@ -23,6 +23,8 @@ from tests.support.machines.bindings import BINDING
 from tests.support.machines.swtpm import Manufacturer, require_pytss
 from tests.support.machines.tpm_worker import HANDLE, Machine, Registrar, activate, machine, show
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def manufacturer(tmp_path_factory: pytest.TempPathFactory) -> Manufacturer:

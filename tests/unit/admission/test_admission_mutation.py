@@ -109,6 +109,7 @@ def compliant(draw: st.DrawFn) -> tuple[dict[str, Any], bool]:
     return wrap(kind, of), by_namespace
 
 
+@pytest.mark.slow
 @given(compliant())
 def test_a_compliant_object_passes_once_it_is_mutated_and_mutation_is_idempotent(
     case: tuple[dict[str, Any], bool],
@@ -124,6 +125,7 @@ def test_a_compliant_object_passes_once_it_is_mutated_and_mutation_is_idempotent
     assert rules(ask(validating, review(after, "UPDATE", after))) == set()
 
 
+@pytest.mark.slow
 @given(compliant())
 def test_mutation_only_adds(case: tuple[dict[str, Any], bool]) -> None:
     of, by_namespace = case
@@ -144,6 +146,7 @@ def test_mutation_only_adds(case: tuple[dict[str, Any], bool]) -> None:
     assert kept(of, after)
 
 
+@pytest.mark.slow
 @given(compliant())
 def test_the_patch_does_what_the_product_says_it_does(case: tuple[dict[str, Any], bool]) -> None:
     """The product's own result, which `check` judges, equals the result of applying the patch as the RFC says."""

@@ -142,6 +142,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_any_value_anywhere_gets_an_answer(data: st.DataObject) -> None:
     """Any value in any place gets an answer with the uid, and raises no exception."""

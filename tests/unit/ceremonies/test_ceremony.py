@@ -62,6 +62,7 @@ def stated_by(plan: CeremonyPlan, seeds: dict[str, dict[int, bytes]]) -> dict[st
 # A whole run
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(quorums())
 def test_honest_custodians_derive_the_same_seeds_and_one_certificate(quorum: Quorum) -> None:
@@ -80,6 +81,7 @@ def test_honest_custodians_derive_the_same_seeds_and_one_certificate(quorum: Quo
         check_seeds(certificate, name, seeds[name])
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(st.data())
 def test_whoever_gives_co_holders_unequal_parts_is_among_those_named(data: st.DataObject) -> None:
@@ -102,6 +104,7 @@ def test_whoever_gives_co_holders_unequal_parts_is_among_those_named(data: st.Da
         assert value.hex() not in str(error) + str(error.details)
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(st.data())
 def test_whoever_commits_to_another_seed_is_among_those_named(data: st.DataObject) -> None:

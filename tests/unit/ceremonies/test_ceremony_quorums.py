@@ -30,6 +30,8 @@ from keyquorum_core.errors import RefusedError
 from keyquorum_core.quorum import Quorum
 from tests.support.samples.quorums import quorums
 
+pytestmark = pytest.mark.slow
+
 CONTEXT = b"c" * 32
 Secret = tuple[int, int, bytes]
 """Epoch, index, and a part or seed of it."""

@@ -427,6 +427,7 @@ def test_a_coordinator_cannot_talk_a_custodian_out_of_seeds_that_others_rely_on(
     run.me.ceremonies.cancel(later.ceremony_id)
 
 
+@pytest.mark.slow
 def test_a_certificate_over_a_mebibyte_activates_and_loads_again(tmp_path: Path) -> None:
     """7 of 17 have 12 376 seeds. Their ceremony takes minutes; here it is put into the state before *activate*."""
     names = [(f"c-{number}", "CH") for number in range(17)]
@@ -462,6 +463,7 @@ _NUMBERS = itertools.count()
 _STEPS = ("propose", "share", "deliver", "confirm", "activate", "cancel")
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=st.lists(st.sampled_from(_STEPS), max_size=8))
 def test_whatever_the_order_of_calls_the_state_follows_the_table(built: Committee, steps: list[str]) -> None:

@@ -327,6 +327,7 @@ def test_a_rejected_replacement_goes_nowhere(committee: Committee) -> None:
     refusal(Reason.STATE, committee.open("ch-1").ceremonies.give, change.id, request)
 
 
+@pytest.mark.slow
 def test_earlier_rosters_must_hang_together(committee: Committee) -> None:
     Rebuild(committee, "key-1", 2, ME).restore()
     old = committee.roster_envelope

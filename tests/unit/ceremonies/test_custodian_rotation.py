@@ -111,6 +111,7 @@ def test_g5_the_next_epoch_takes_every_seed_of_the_present_one_and_fresh_parts(c
     assert committee.open("ch-1").epochs.active("key-1", 2).policy == HOURLY
 
 
+@pytest.mark.slow
 def test_every_earlier_epoch_still_derives_after_rotations_and_restarts(committee: Committee) -> None:
     derived = [roots(committee, 1)]
     for epoch in (2, 3):
@@ -135,6 +136,7 @@ def test_a_rotation_runs_without_an_absent_custodian_and_says_so(five: Committee
     assert roots(five, 2, of=FOUR)
 
 
+@pytest.mark.slow
 def test_a_stale_custodian_is_no_part_of_the_next_rotation_until_it_is_repaired(five: Committee) -> None:
     Make.rotate(five, "key-1", present=FOUR).activate()
     make = Make.rotate(five, "key-1")
@@ -305,6 +307,7 @@ def test_a_new_key_version_follows_the_old_one_and_takes_nothing_from_it(committ
     refusal(Reason.EXISTS, Make(committee, committee.plan("key-1", 2, certificate=before.digest)).propose_one, "ch-1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("absent", [name for name, _ in FIVE])
 def test_of_five_any_one_may_be_absent_and_no_two(five: Committee, absent: str) -> None:
     rest = [name for name in five.ids if name != absent]

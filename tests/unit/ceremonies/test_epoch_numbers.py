@@ -133,6 +133,7 @@ def test_a_rebuilt_epoch_uses_its_number(committee: Committee) -> None:
 # -- first epochs ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_first_epoch_takes_a_later_number_after_one_was_given_up(committee: Committee) -> None:
     make = given_up(committee, committee.plan("key-2", policy=POLICY))
     first = following(make)
@@ -170,6 +171,7 @@ def test_a_plan_skips_at_most_a_thousand_numbers(committee: Committee, key_id: s
     assert derived(committee, newest + MAX_SKIPPED, key_id)
 
 
+@pytest.mark.slow
 def test_a_new_custodian_takes_part_in_a_key_with_a_thousand_epochs(committee: Committee) -> None:
     let_ledger_decide(committee)
     enter(committee, Make.rotate(committee, "key-1", epoch=MAX_SKIPPED).confirm().certificate)
@@ -203,6 +205,7 @@ def test_operators_can_lead_a_custodian_to_a_number_that_is_too_far(committee: C
 # -- certificates that come late ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_certificate_that_comes_after_a_newer_epoch_is_entered_as_retired(committee: Committee, clock: Clock) -> None:
     make = given_up(committee)
     clock.now += 60

@@ -69,6 +69,7 @@ async def connected(coordinator: Rotating, folder: Path) -> AsyncIterator[AsyncC
             yield client
 
 
+@pytest.mark.slow
 async def test_encrypt_rotate_rewrap_decrypt(coordinator: Rotating, tmp_path: Path) -> None:
     source, sealed = tmp_path / "in", tmp_path / "sealed"
     source.write_bytes(b"a very private record" * 1000)
@@ -197,6 +198,7 @@ async def unconfirmed(client: AsyncClient, coordinator: Rotating, sealed: Path) 
     return made
 
 
+@pytest.mark.slow
 async def test_a_file_under_an_unconfirmed_key_is_marked_works_and_is_confirmed_later(
     coordinator: Rotating, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -255,6 +257,7 @@ async def test_a_file_opens_later_whichever_side_lied(coordinator: Rotating, tmp
     assert {(tmp_path / name).read_bytes() for name in ("one", "two", "three")} == {SIZE}
 
 
+@pytest.mark.slow
 async def test_a_key_made_of_lies_that_are_not_repeated_means_to_encrypt_again(
     coordinator: Rotating, tmp_path: Path
 ) -> None:
@@ -281,6 +284,7 @@ async def test_a_key_made_of_lies_that_are_not_repeated_means_to_encrypt_again(
     assert (tmp_path / "out").read_bytes() == SIZE
 
 
+@pytest.mark.slow
 async def test_rewrapping_to_an_unconfirmed_key_keeps_the_way_back(coordinator: Rotating, tmp_path: Path) -> None:
     sealed = tmp_path / "sealed"
     async with connected(coordinator, tmp_path) as client:

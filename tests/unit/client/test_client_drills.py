@@ -112,6 +112,7 @@ async def test_a_drill_of_revocation_carries_both_documents_signed(scene: Scene)
     assert name in Revocations.read(lift).lifted
 
 
+@pytest.mark.slow
 async def test_the_command_s_exit_status_is_the_drill_s_outcome(
     scene: Scene, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -11,6 +11,8 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 
+import pytest
+
 import keyquorum
 from keyquorum.aio import AsyncClient
 from keyquorum.sync import Client
@@ -180,12 +182,14 @@ def test_both_clients_have_these_methods_with_the_same_parameters() -> None:
     assert inspect.signature(keyquorum.connect).parameters == inspect.signature(keyquorum.aio.connect).parameters
 
 
+@pytest.mark.slow
 def test_the_methods_of_the_synchronous_client_are_generated_from_the_asynchronous_one() -> None:
     script = Path(__file__).parents[3] / "scripts" / "gen_sync_client.py"
     done = subprocess.run([sys.executable, script, "--check"], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_importing_the_package_and_asking_for_help_does_not_load_grpc() -> None:
     code = (
         "import sys, keyquorum, keyquorum.cli\n"

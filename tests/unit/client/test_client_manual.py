@@ -7,8 +7,12 @@ import asyncio
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.support.client_world import PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
+
+pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).parents[3] / "docs/guides/owner/client.md"
 

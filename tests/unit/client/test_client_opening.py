@@ -161,6 +161,7 @@ async def test_when_all_custodians_refuse_for_one_reason_that_is_the_reason(
     assert caught.value.reason is Reason.UNKNOWN_OWNER
 
 
+@pytest.mark.slow
 async def test_a_broken_upload_goes_on_from_what_is_stored(coordinator: FakeCoordinator, tmp_path: Path) -> None:
     coordinator.break_upload_at = 1 << 20
     big = job_folder(tmp_path / "job", {"main.py": b"pass", "data/input.bin": os.urandom(3 << 20)})

@@ -110,6 +110,7 @@ async def test_a_result_opens_without_custodians_from_the_owners_own_keeping(
         assert stat.S_IMODE(kept.stat().st_mode) == 0o600
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["missing", "changed", "of another job"])
 async def test_without_the_kept_key_the_custodians_are_asked_again(
     coordinator: FakeCoordinator, tmp_path: Path, damage: str

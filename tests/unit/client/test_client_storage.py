@@ -82,6 +82,8 @@ async def test_submitting_where_the_key_cannot_be_kept_is_refused_before_anythin
     assert not job.artifacts
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("room", [0, 50_000, 1_048_000])
 async def test_a_result_does_not_fit(tmp_path: Path, room: int) -> None:
     coordinator = FakeCoordinator(the_world(), run=lambda files: (0, {"out.bin": BIG}, b"log\n"))
@@ -95,6 +97,7 @@ async def test_a_result_does_not_fit(tmp_path: Path, room: int) -> None:
             assert result.files["out.bin"] == BIG
 
 
+@pytest.mark.slow
 async def test_a_saved_result_does_not_fit_and_what_was_there_before_stays(tmp_path: Path) -> None:
     outputs = {"a.txt": b"small", "sub/big.bin": BIG}
     coordinator = FakeCoordinator(the_world(), run=lambda files: (0, outputs, b"log\n"))

@@ -203,6 +203,7 @@ def test_an_old_large_file_that_is_written_while_it_is_read_is_refused(tmp_path)
         read(touch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [1 << 19, 11 << 20])
 async def test_a_store_that_asks_for_old_bytes_again_never_gets_a_nonce_twice(tmp_path, monkeypatch, lost):
     monkeypatch.setattr("keyquorum.jobs.folders.bundling.KEPT_BYTES", 8 << 20)
@@ -226,6 +227,7 @@ async def test_a_store_that_asks_for_old_bytes_again_never_gets_a_nonce_twice(tm
     assert first == second if lost < 8 << 20 else first[:HEADER_BYTES] != second[:HEADER_BYTES]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mood", ["full", "full at once"])
 async def test_a_full_store_is_waited_for_until_the_jobs_time_is_over(tmp_path: Path, mood: str) -> None:
     reports: list[Progress] = []

@@ -20,6 +20,7 @@ from tests.support.fake_coordinator import FakeCoordinator, serving
 from tests.support.faults.deceit import deceived, submit
 
 
+@pytest.mark.slow
 async def test_simultaneous_submits_queue_and_come_back_when_the_coordinator_says(tmp_path):
     class Busy(FakeCoordinator):
         most = 0
@@ -47,6 +48,7 @@ async def test_simultaneous_submits_queue_and_come_back_when_the_coordinator_say
     assert any("too many unfinished jobs" in each.detail for each in reports)
 
 
+@pytest.mark.slow
 async def test_every_call_of_a_job_survives_a_polite_stop(tmp_path):
     coordinator = FakeCoordinator(the_world().honest())
     streams = {"Open", "Watch", "Download", "GetTelemetry"}
@@ -81,6 +83,7 @@ async def test_every_call_of_a_job_survives_a_polite_stop(tmp_path):
     assert not left
 
 
+@pytest.mark.slow
 async def test_a_result_comes_from_a_restored_replacement_at_another_address(tmp_path):
     class Lost(FakeCoordinator):
         async def Watch(self, request, context):

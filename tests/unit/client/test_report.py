@@ -37,6 +37,7 @@ async def command(needs, *answers, topic=None):
         assert changes.enter.await_count == len(answers)
 
 
+@pytest.mark.slow
 async def test_the_weakest_part_is_reported_in_any_order_with_all_who_are_missing():
     for parts in permutations(WEAKEST_FIRST, 3):
         least = min(parts, key=WEAKEST_FIRST.index)
@@ -102,6 +103,7 @@ def unjudged_reports(source):
     return {each.lineno for each in made if id(each) not in ended}
 
 
+@pytest.mark.slow
 def test_only_the_report_enters_and_judges_changes():
     sources = {path.relative_to(CLIENT).as_posix(): path.read_text() for path in CLIENT.rglob("*.py")}
     assert {name for name, text in sources.items() if any(judgements(text))} == MECHANISM

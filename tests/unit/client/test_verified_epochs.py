@@ -44,6 +44,7 @@ def restart(committee: Committee) -> None:
     committee.open(ME)
 
 
+@pytest.mark.slow
 def test_a_certificate_is_verified_once_and_its_seeds_are_opened_when_they_are_used(
     committee: Committee, monkeypatch: pytest.MonkeyPatch
 ) -> None:

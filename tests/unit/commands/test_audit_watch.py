@@ -300,6 +300,7 @@ def _full(*arguments: object) -> None:
     raise OSError(28, "No space left on device")
 
 
+@pytest.mark.slow
 def test_it_follows_says_each_thing_once_and_stops_on_a_signal(watched: Desk) -> None:
     with serve(watched.log.files) as server:
         line = ["audit", "watch", "--state", str(watched.folder / "s"), "--interval", "0.1", "--json", "--key", "demo"]

@@ -141,6 +141,7 @@ def test_verification_shows_a_bar(auditor: Desk, monkeypatch: pytest.MonkeyPatch
     assert "300/300" in terminal.getvalue()
 
 
+@pytest.mark.slow
 def test_prove_writes_a_proof_of_each_leaf(auditor: Desk, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert run(["ledger", "prove", JOB, *auditor.offline, "--out", str(tmp_path / "proofs"), "--json"]) == 0
     proofs = out_of(capsys)["proofs"]
@@ -158,6 +159,7 @@ def test_prove_writes_a_proof_of_each_leaf(auditor: Desk, capsys: pytest.Capture
     assert error_of(capsys)["reason"] == "MALFORMED"
 
 
+@pytest.mark.slow
 def test_a_proof_verifies_alone_and_a_changed_one_does_not(
     auditor: Desk, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

@@ -27,6 +27,7 @@ quorum: {at_least: 2}
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "scenario"),
     [(name, each) for name in SETS for each in set_scenarios(name)],
@@ -49,6 +50,8 @@ def test_every_control_of_a_shipped_set_is_what_decides_some_scenario(name: str)
         assert policy in decided or control.rpartition(".")[2] in controls, policy
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", SETS)
 def test_no_policy_of_a_shipped_set_is_dead_and_some_quorum_releases_every_classification(name: str) -> None:
     policies = load_source(name).policies
@@ -81,6 +84,7 @@ def test_check_refuses_with_the_reason(tmp_path: Path, capsys: pytest.CaptureFix
     assert run(["policy", "check", str(tmp_path / "empty")]) == 1
 
 
+@pytest.mark.slow
 def test_test_is_a_gate(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     policies, table = tmp_path / "a.cedar", tmp_path / "t.yaml"
     policies.write_text(OPEN)
@@ -99,6 +103,7 @@ def test_test_is_a_gate(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
     assert run(["policy", "test", "residency-eu"]) == 0
 
 
+@pytest.mark.slow
 def test_explain_shows_the_condition_that_failed_with_its_values(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["policy", "explain", "residency-eu", "--scenario", "Switzerland is not in the EEA"]
     assert run(arguments) == 0
@@ -147,6 +152,7 @@ def test_controls_are_listed_shown_and_compiled(tmp_path: Path, capsys: pytest.C
     assert run(["policy", "controls", "show", "nowhere"]) == 1
 
 
+@pytest.mark.slow
 def test_a_bundle_is_signed_for_one_seat(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -118,6 +118,7 @@ def test_a_bad_rule_exits_1_with_its_reason(
     assert "refused: " in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_yaml_that_expands_or_nests_without_end_is_refused() -> None:
     laughs = "a: &a [x]\n" + "".join(f"b{i}: &b{i} [*a, *a]\n" for i in range(9))
     for data in (laughs.encode(), b"[" * 100_000, b"x" * (2 << 20), "a: ä".encode("latin-1")):
@@ -197,6 +198,7 @@ async def command(coordinator: FakeCoordinator, tmp_path: Path, *lines: list[str
         return [await asyncio.to_thread(run, [*line, *common]) for line in lines]
 
 
+@pytest.mark.slow
 async def test_a_job_from_submission_to_files(world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     coordinator = FakeCoordinator(world)
     folder = job_folder(tmp_path / "job")

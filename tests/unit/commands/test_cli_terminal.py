@@ -65,6 +65,7 @@ def test_off_a_terminal_nothing_is_drawn(monkeypatch: pytest.MonkeyPatch) -> Non
     assert out.getvalue() == ""
 
 
+@pytest.mark.slow
 async def test_a_log_is_plain_on_a_terminal_and_exact_elsewhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
@@ -99,6 +100,7 @@ def test_a_passphrase_file_counts_by_its_first_line(tmp_path: Path, text: str) -
     assert output.new_passphrase(tmp_path / "secret", "keys") == "pass"
 
 
+@pytest.mark.slow
 def test_the_command_hardens_its_own_process_before_it_reads_a_passphrase(tmp_path: Path) -> None:
     create_keys(tmp_path, "oscar", "operator", "pass")
     (tmp_path / "secret").write_text("pass\n")

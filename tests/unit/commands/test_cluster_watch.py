@@ -19,9 +19,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
+import pytest
+
 from tests.support.client_world import the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
 from tests.support.keys.plans import gone, plan
+
+pytestmark = pytest.mark.slow
 
 ROWS, COLUMNS = 40, 100
 _CONTROL = re.compile(r"\x1b\[(\??)([0-9;]*)([A-Za-z])")

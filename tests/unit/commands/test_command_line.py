@@ -59,6 +59,7 @@ def test_the_overview_fits_one_screen_and_names_every_command():
     assert described <= set(" ".join(lines).split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", APPS)
 def test_every_command_explains_itself_in_80_columns(program):
     for words, _ in every_command(typer.main.get_command(APPS[program])):
@@ -85,6 +86,7 @@ def test_a_replaced_command_is_not_listed_and_names_one_that_exists(program):
             assert not commands[new].hidden
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "offered"),
     [

@@ -4,6 +4,7 @@ import io
 import os
 from unittest.mock import Mock, patch
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from rich.cells import cell_len
@@ -11,6 +12,7 @@ from rich.cells import cell_len
 from keyquorum_runtime.terminal.folding import folded
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.text("a \t\n\r\x1b漢😀\u0301\u2800", max_size=200), st.integers(10, 90))
 @example("漢" * 100, 41)

@@ -29,6 +29,7 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_private_files_are_private_and_public_ones_say_the_same(keys: Path) -> None:
     loaded = unlock(keys / "alice.key.json", "owner", "alice", "pass")
     public = read_public_keys(keys / "alice.pub.json")
@@ -51,6 +52,7 @@ def test_keys_are_never_replaced(keys: Path) -> None:
     assert not list(keys.glob(".*"))
 
 
+@pytest.mark.slow
 def test_a_wrong_passphrase_role_or_name_is_refused(keys: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("KEYQUORUM_PASSPHRASE", raising=False)
     for role, name, passphrase, reason in (
@@ -105,6 +107,7 @@ def test_identity_create_from_the_command_line(
     assert json.loads(capsys.readouterr().out)["error"]["reason"] == "EXISTS"
 
 
+@pytest.mark.slow
 def test_a_roster_is_assembled_shown_and_verified(
     keys: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

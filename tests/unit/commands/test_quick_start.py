@@ -48,6 +48,7 @@ def test_version_and_help_load_no_library(word):
     assert among(loaded_by(word), libraries) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("modules", "unused"),
     [
@@ -64,12 +65,14 @@ def test_the_modules_of_quick_commands_load_nothing_heavy(modules, unused):
     assert among(json.loads(subprocess.check_output([sys.executable, "-c", script])), (*HEAVY, *unused)) == []
 
 
+@pytest.mark.slow
 def test_a_member_follows_the_board_without_loading_the_inbox():
     script = "import sys, json, keyquorum.admin.inbox.joining; print(json.dumps(list(sys.modules)))"
     unused = ("keyquorum.admin.inbox.decisions", "keyquorum.jobs", "keyquorum_core.policy", "yaml")
     assert among(json.loads(subprocess.check_output([sys.executable, "-c", script])), unused) == []
 
 
+@pytest.mark.slow
 def test_a_plain_command_line_loads_neither_pydantic_nor_rich(tmp_path, monkeypatch):
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", "a passphrase for a test")
     assert among(loaded_by("identity", "create", "ada", "--out", tmp_path), ("pydantic", "rich")) == []
@@ -102,6 +105,7 @@ def lines_for(entry):
     yield from (least, most, least[1:], [*least, "more"], [*least, "--"], [*most, "--json=1"])
 
 
+@pytest.mark.slow
 def test_a_plain_line_means_the_same_as_for_typer(monkeypatch):
     monkeypatch.setenv("KEYQUORUM_PROFILE", "~/profile.toml")
     load, seen, compared = command_tree._load, {}, set()

@@ -128,6 +128,7 @@ def test_lock_ends_it_also_for_programs_that_still_run(file, capsys):
     assert keys.identity.sign_pair(b"")
 
 
+@pytest.mark.slow
 def test_it_ends_on_time_although_it_is_in_use(file):
     keys, keeper = unlocked(file), keeper_of(file)
     run(["unlock", str(file), "--passphrase-file", str(file.with_name("words")), "--for", "1s"])
@@ -171,6 +172,7 @@ def test_the_keeper_is_protected_and_leaves_no_secret_around(file, monkeypatch):
             assert WORDS.encode() not in (about / "environ").read_bytes()
 
 
+@pytest.mark.slow
 def test_bad_requests_do_not_disturb_it(file):
     keys = unlocked(file)
     for data in (b"\xff" * 4, wire.encode(b"\x00\x00"), wire.encode(b"")):

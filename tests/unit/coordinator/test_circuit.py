@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -67,6 +68,7 @@ def test_a_trial_that_never_ends_gives_way() -> None:
     assert circuit.admit(105.0)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(["fail", "ok", "admit", "recovered"]), st.floats(0, 5)), max_size=60))
 def test_it_never_locks_a_custodian_out_for_longer_than_the_longest_rest(steps: list[tuple[str, float]]) -> None:
     circuit, now = Circuit(first_rest=1.0, longest_rest=4.0), 0.0

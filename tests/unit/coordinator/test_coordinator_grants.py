@@ -15,6 +15,8 @@ from tests.support.data_sets import Scene
 from tests.support.samples.databases import engine_of
 from tests.support.scenes.gate import START
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("reason", [Reason.REVOKED, Reason.EXPIRED])
 def test_a_newer_grant_for_other_code_does_not_hide_why_the_jobs_own_has_ended(tmp_path, reason):

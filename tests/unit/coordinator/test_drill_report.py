@@ -56,6 +56,7 @@ _TEXTS = st.text(max_size=500).map(clip)
 _CHECKS = st.builds(Check, _TEXTS.filter(bool), _TEXTS, _TEXTS, st.booleans())
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(KINDS),
     st.sampled_from(DrillOutcome),

@@ -114,6 +114,7 @@ async def test_a_stalled_stream_is_hedged_over_a_second_one(committee: FakeCommi
         assert hedging.links["jp-1"].latency.mean >= HEDGE
 
 
+@pytest.mark.slow
 async def test_a_stalled_stream_is_not_hedged_before_its_time(committee: FakeCommittee, fanout: Fanout) -> None:
     stalled = committee.custodians["jp-1"]
     stalled.behaviour.stall = True
@@ -179,6 +180,7 @@ async def test_a_broken_stream_is_asked_once_more(committee: FakeCommittee, fano
     assert breaking.streams == 2
 
 
+@pytest.mark.slow
 async def test_silence_ends_at_the_deadline_and_opens_the_circuit(committee: FakeCommittee, fanout: Fanout) -> None:
     committee.custodians["is-1"].behaviour.delay = 30
     outcomes = await asyncio.gather(*(collect(fanout.release(request())) for _ in range(4)))
@@ -190,6 +192,7 @@ async def test_silence_ends_at_the_deadline_and_opens_the_circuit(committee: Fak
     assert Reason.UNAVAILABLE in {reason(outcome["is-1"]) for outcome in outcomes}
 
 
+@pytest.mark.slow
 async def test_a_custodian_that_comes_back_is_used_again(committee: FakeCommittee, fanout: Fanout) -> None:
     await committee.custodians["ch-1"].stop()
     await collect(fanout.release(request()))
@@ -201,6 +204,7 @@ async def test_a_custodian_that_comes_back_is_used_again(committee: FakeCommitte
     assert fanout.links["ch-1"].circuit_state() is CircuitState.CLOSED
 
 
+@pytest.mark.slow
 async def test_a_custodian_that_comes_back_gets_all_requests_at_once(committee: FakeCommittee, fanout: Fanout) -> None:
     await committee.custodians["ch-1"].stop()
     while fanout.links["ch-1"].circuit_state() is CircuitState.CLOSED:

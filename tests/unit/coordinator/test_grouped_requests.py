@@ -90,6 +90,7 @@ async def test_a_group_is_bounded_in_bytes(committee: FakeCommittee, fanout: Fan
     assert max(committee.custodians["de-2"].groups) == 3
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=300) | st.integers(0, 70_000).map(bytes), min_size=1, max_size=4))
 def test_framing_is_protobuf_s_own(manifests: list[bytes]) -> None:
     requests = [pb.ReleaseRequest(manifest=each) for each in manifests]
@@ -161,6 +162,7 @@ async def test_the_rest_gets_a_single_request_when_its_caller_leaves_and_its_ref
     assert [each.custodian for each in await asking.heard() if each.answer.HasField("refusal")] == asking.spare[:1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["a full group", "a release for all", "new leaves", "the end"])
 async def test_gathered_requests_share_one_checkpoint_and_come_before_anything_else(
     committee: FakeCommittee, asking: Asking, cause: str
@@ -242,6 +244,8 @@ async def test_held_requests_are_not_lost_with_the_caller_whose_release_was_send
     assert sorted(each.custodian for each in (first, *rest)) == asking.spare
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("liars", "sealed"), [(("ch-1",), MAX_MESSAGE - 4096), (("ch-1", "de-1"), MAX_MESSAGE // 2)])
 async def test_huge_answers_do_not_make_a_message_too_large_for_the_caller(
     committee: FakeCommittee, fanout: Fanout, liars: tuple[str, ...], sealed: int

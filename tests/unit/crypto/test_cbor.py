@@ -28,6 +28,7 @@ def read(data: bytes, **options: Any) -> Value:
     return loads(data, "item", **{"max_bytes": 1 << 16, "max_depth": 40, **options})
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(ITEMS)
 def test_what_cbor2_writes_is_read_alike(value: Any) -> None:

@@ -12,6 +12,8 @@ from keyquorum_core.deciding import decisions, is_deciding, meets_deciding_sets
 from keyquorum_core.quorum import Quorum
 from tests.support.samples.quorums import committee, quorums, subsets
 
+pytestmark = pytest.mark.slow
+
 
 @given(quorum=quorums())
 def test_two_deciding_sets_share_a_custodian_that_the_attacker_does_not_control(quorum: Quorum):

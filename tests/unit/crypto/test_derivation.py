@@ -222,6 +222,7 @@ def test_a_derived_key_does_not_show_its_root() -> None:
 # Combining
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(quorums(max_size=5))
 def test_any_quorum_derives_and_no_unqualified_set_can(quorum: Quorum) -> None:
@@ -251,6 +252,7 @@ def test_any_quorum_derives_and_no_unqualified_set_can(quorum: Quorum) -> None:
             assert caught.value.reason == Reason.NO_QUORUM
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(st.data())
 def test_wrong_answers_are_caught_and_their_authors_named(data: st.DataObject) -> None:
@@ -304,6 +306,7 @@ def test_wrong_answers_are_caught_and_their_authors_named(data: st.DataObject) -
         assert found.suspected == ()
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(st.data())
 def test_one_liar_plants_no_key_at_an_owner_who_waits_for_confirmation(data: st.DataObject) -> None:
@@ -510,6 +513,7 @@ class Gang:
                 self.answers[name][index] = bytes([value[0] ^ change]) + value[1:]
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.data())
 def test_no_quorum_of_liars_confirms_a_lie_or_has_the_honest_blamed(data: st.DataObject) -> None:
@@ -540,6 +544,7 @@ def test_no_quorum_of_liars_confirms_a_lie_or_has_the_honest_blamed(data: st.Dat
         assert again is None or not again.confirmed or again.key.root == cluster.root
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.data())
 def test_the_check_of_a_confirmed_key_has_no_honest_custodian_blamed(data: st.DataObject) -> None:

@@ -33,6 +33,7 @@ def outcome(dumps: Any, value: object) -> object:
         return type(error)
 
 
+@pytest.mark.slow
 @given(VALUES)
 @example("".join(map(chr, range(128))))
 @example({"\ufb33": 1, "\U0001f600": 2})
@@ -42,6 +43,7 @@ def test_writes_what_the_library_writes(value: object) -> None:
     assert outcome(jcs.dumps, value) == outcome(rfc8785.dumps, value)
 
 
+@pytest.mark.slow
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers(-(2**53) + 1, 2**53 - 1) | ASCII,

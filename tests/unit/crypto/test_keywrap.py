@@ -125,6 +125,7 @@ def test_parameters_out_of_bounds_are_not_written(opslimit: int, memlimit: int) 
         wrap(b"x", "pass", purpose="test", opslimit=opslimit, memlimit=memlimit)
 
 
+@pytest.mark.slow
 @given(st.integers(0, len(BLOB) - 1), st.integers(0, 7))
 @settings(max_examples=200, deadline=None)
 def test_no_bit_of_a_wrapped_key_may_change(at: int, bit: int) -> None:
@@ -156,6 +157,7 @@ def test_key_file_round_trip() -> None:
         save_keys(identity, recipient, "pass", "owner", "Not A Name", opslimit=1, memlimit=MIN_MEMLIMIT)
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=100) | st.dictionaries(st.text(), st.text() | st.integers()).map(
     lambda d: json.dumps(d).encode()))  # fmt: skip
 @settings(max_examples=60, deadline=None)

@@ -153,6 +153,7 @@ def test_rules_with_too_many_seeds_are_refused_at_once_saying_the_count(
     assert caught.value.actual == count
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(60)  # seconds on a busy machine; without a bound, hours
 def test_intricate_rules_end() -> None:
     lists = [[f"c{(i * 7 + j * (i + 3)) % 41}" for j in range(9)] for i in range(12)]
@@ -200,6 +201,7 @@ def test_explanations_for_people() -> None:
     assert "never counts: de-1" in explain(Quorum({"at_least": 2, "of": ["ch-1", "ch-2", "fr-1", "se-1"]}, FIVE))
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(st.data())
 def test_rules_mean_what_the_blueprint_says_and_are_monotone(data: st.DataObject) -> None:
@@ -211,6 +213,7 @@ def test_rules_mean_what_the_blueprint_says_and_are_monotone(data: st.DataObject
     assert quorum.is_qualified(more) or not quorum.is_qualified(chosen)
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(quorums())
 def test_maximal_unqualified_sets_are_those_found_by_trying_all(quorum: Quorum) -> None:
@@ -222,6 +225,7 @@ def test_maximal_unqualified_sets_are_those_found_by_trying_all(quorum: Quorum) 
         assert quorum.indices_of(name) == tuple(i for i, members in enumerate(sets) if name not in members)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(quorums())
 def test_resilience_is_that_found_by_trying_all(quorum: Quorum) -> None:
@@ -243,6 +247,7 @@ def test_resilience_is_that_found_by_trying_all(quorum: Quorum) -> None:
     )
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(st.data())
 def test_only_rules_that_nobody_or_one_alone_meets_are_refused(data: st.DataObject) -> None:

@@ -157,6 +157,8 @@ def split(blob: bytes, first: int, second: int) -> tuple[bytes, bytes, bytes]:
     return blob[:first], blob[first : first + second], blob[first + second :]
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("suite", "step"), [("MLKEM768_X25519", 1), ("MLKEM1024_P384", 29)])
 def test_every_bit_of_a_sealed_blob_counts(suite: str, step: int) -> None:
     key = KEYS[suite]
@@ -181,6 +183,7 @@ def test_random_bytes_raise_only_our_errors(data: bytes) -> None:
         key.open(XWING + data, INFO)
 
 
+@pytest.mark.slow
 @given(st.integers(0, 17 + 1215), st.integers(0, 7))
 @settings(max_examples=150, deadline=None)
 def test_a_mutated_public_key_never_breaks_sealing(at: int, bit: int) -> None:

@@ -25,6 +25,7 @@ def accepted(call, *arguments, **options) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_only_canonical_base64_is_accepted() -> None:
     for length in range(1, 7):
         for letters in itertools.product("AB=\né", repeat=length):

@@ -109,6 +109,7 @@ def test_exact_payload_bytes_come_back() -> None:
         assert peek_payload(sign(ALICE, KIND, payload), KIND, "example") == payload
 
 
+@pytest.mark.slow
 def test_every_bit_of_the_payload_and_of_the_signatures_counts() -> None:
     first, second = json.loads(GOOD)["signatures"]
     ed, ml = base64.b64decode(first["sig"]), base64.b64decode(second["sig"])
@@ -130,6 +131,7 @@ def test_every_bit_of_the_payload_and_of_the_signatures_counts() -> None:
         assert caught.value.reason is Reason.SIGNATURE
 
 
+@pytest.mark.slow
 @given(st.integers(0, len(GOOD) - 1), st.integers(0, 255), st.sampled_from(("replace", "insert", "delete")))
 @settings(max_examples=300, deadline=None)
 def test_a_mutated_envelope_is_refused_or_gives_the_same_payload(at: int, byte: int, how: str) -> None:
@@ -139,6 +141,7 @@ def test_a_mutated_envelope_is_refused_or_gives_the_same_payload(at: int, byte: 
         assert open_envelope(twin, KIND, ALICE.public, "example") == PAYLOAD
 
 
+@pytest.mark.slow
 @given(st.recursive(st.none() | st.booleans() | st.integers() | st.text(), lambda x: st.lists(x) | st.dictionaries(
     st.sampled_from(("payload", "payloadType", "signatures", "keyid", "sig")), x), max_leaves=8))  # fmt: skip
 @settings(max_examples=150, deadline=None)

@@ -23,12 +23,14 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(VALUES)
 @settings(max_examples=200, deadline=None)
 def test_canonical_json_comes_back_as_it_was(value: object) -> None:
     assert loads(rfc8785.dumps(value), "value") == value  # type: ignore[arg-type]  # JSON values by construction
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=60) | st.text(max_size=40).map(lambda t: t.encode("utf-8", "surrogatepass")))
 @settings(max_examples=300, deadline=None)
 def test_any_bytes_parse_or_are_malformed(data: bytes) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import combinations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def _fewest_fatal(quorum: Quorum, serving: set[str], groups: list[set[str]]) -> 
     raise AssertionError("nobody at all qualified")
 
 
+@pytest.mark.slow
 @given(quorum=quorums(), data=st.data())
 def test_the_smallest_fatal_loss_is_what_trying_every_loss_finds(quorum: Quorum, data: st.DataObject) -> None:
     serving = data.draw(st.sets(st.sampled_from([*quorum.ids, "nobody-1"])))

@@ -204,6 +204,8 @@ def test_every_table_is_backed_up_or_left_out_on_purpose(committee: Committee) -
     assert tables - {"meta", "sqlite_sequence"} == backed | NOT_BACKED_UP
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_restore_killed_at_any_write_is_made_whole_by_running_it_again(
     backup: bytes, committee: Committee, tmp_path: Path, when: str

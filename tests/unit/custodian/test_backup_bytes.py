@@ -92,6 +92,7 @@ def test_what_a_backup_can_t_be_is_not_made() -> None:
         BackedEpoch("demo", 1, "asleep", "0a" * 32, 1)
 
 
+@pytest.mark.slow
 def test_the_epochs_of_many_years_can_be_backed_up_and_restored():
     """Release 0.1 wrote these lists at any length, but read only 4,096 or 8,192 entries, and 1 to 8 MiB."""
     names = [("k" * 64, number) for number in range(1, 40_001)]

@@ -230,6 +230,7 @@ def test_shares_are_forgotten_in_time() -> None:
     assert len(waiting) == 1
 
 
+@pytest.mark.slow
 @given(
     st.integers(2, 16).flatmap(lambda n: st.tuples(st.integers(2, n), st.just(n))), st.randoms(use_true_random=False)
 )
@@ -287,6 +288,7 @@ def token() -> SoftToken:
     return a_token()
 
 
+@pytest.mark.slow
 @needs_softhsm
 def test_a_tokens_key_wraps_and_unwraps_and_does_not_come_out(token: SoftToken) -> None:
     opened = Token.open(MODULE, PIN, token.label)
@@ -313,6 +315,7 @@ def test_a_tokens_key_wraps_and_unwraps_and_does_not_come_out(token: SoftToken) 
         assert caught.value.reason is reason
 
 
+@pytest.mark.slow
 @needs_softhsm
 def test_a_wrong_pin_and_a_missing_module_are_said(token: SoftToken) -> None:
     with pytest.raises(RefusedError) as caught:

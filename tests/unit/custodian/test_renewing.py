@@ -121,6 +121,7 @@ def test_the_new_keys_are_used_everywhere_and_nothing_is_left_of_the_old_ones(co
     committee.open(ME)
 
 
+@pytest.mark.slow
 def test_a_rotation_goes_through_and_old_epochs_are_kept(committee: Committee) -> None:
     renew(committee, ME)
     Make.rotate(committee, "key-1").activate()
@@ -128,6 +129,7 @@ def test_a_rotation_goes_through_and_old_epochs_are_kept(committee: Committee) -
     assert derived(committee, 1) != derived(committee, 2)
 
 
+@pytest.mark.slow
 def test_after_other_keys_were_made_the_void_card_s_roster_is_refused_and_the_old_one_serves(
     committee: Committee,
 ) -> None:
@@ -173,6 +175,7 @@ SCHEMES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("wrapping", "secret"), SCHEMES)
 def test_new_keys_follow_a_change_of_scheme_and_are_used_under_any(
     committee: Committee, wrapping: Callable[[], Wrapping], secret: Secret

@@ -36,6 +36,8 @@ from keyquorum_custodian.keystore.token_cleanup import name_leftovers, named_lef
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.processes.alone import alone, fork
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_700_000_000
 OLD = "the old passphrase"
 NEW = "the new passphrase"

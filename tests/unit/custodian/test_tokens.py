@@ -25,8 +25,8 @@ from keyquorum_custodian.keystore.store import Keystore
 from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token, needs_softhsm
 
 pytestmark = [
+    pytest.mark.slow,
     needs_softhsm,
-    # python-pkcs11 ends a search when it is garbage, and complains if the session is gone by then.
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 KEY_ID = bytes(range(16))

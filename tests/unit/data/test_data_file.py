@@ -112,6 +112,7 @@ def test_a_header_says_only_what_can_be_asked_for(change: dict[str, Any]) -> Non
         dataclasses.replace(HEADER, **change)
 
 
+@pytest.mark.slow
 def test_no_changed_byte_of_the_preamble_gets_through() -> None:
     whole = wrap_key(HEADER, FILE_KEY, KEY).to_bytes()
     assert Preamble.parse(whole).unwrap(KEY) == FILE_KEY
@@ -122,6 +123,7 @@ def test_no_changed_byte_of_the_preamble_gets_through() -> None:
             Preamble.parse(bytes(changed)).unwrap(KEY)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=200)
 @given(st.binary(max_size=300), st.integers(0, 700), st.integers(0, 300), st.booleans())
 def test_any_bytes_are_parsed_or_refused_and_parse_to_themselves(new: bytes, at: int, drop: int, pad: bool) -> None:

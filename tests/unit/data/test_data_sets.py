@@ -81,6 +81,7 @@ def test_the_bytes_are_pinned():
     assert Grant.peek(VALID["grant"]).id == DOCUMENT["grant_id"]
 
 
+@pytest.mark.slow
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(quorums(5))
 def test_every_quorum_opens_and_every_other_set_lacks_a_part_that_the_key_depends_on(quorum):
@@ -144,6 +145,8 @@ def test_links_are_followed_inside_the_folder_and_stored_once(tmp_path):
         (snapshot / "bad").unlink()
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("changed", [False, True])
 def test_work_continues_after_a_full_disk_unless_the_source_changed(tmp_path, monkeypatch, changed):
     monkeypatch.setattr(sealing, "_SAVE_BLOCKS", 1)

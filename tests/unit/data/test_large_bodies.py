@@ -53,6 +53,7 @@ def test_the_digests_are_pinned():
         assert reason(Description.parse, vector["envelope"]) == vector["error"]
 
 
+@pytest.mark.slow
 def test_only_the_named_body_opens():
     first, second = blocks_of(plaintext())
     assert opened([first, second]) == plaintext()

@@ -150,6 +150,7 @@ def test_a_row_is_blank_only_if_its_dropped_cells_are_blank_too(tmp_path):
     )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=40, derandomize=True)
 @given(st.lists(st.tuples(*[st.text('x ,;"\n\r\t', max_size=5)] * 2), max_size=5), st.sampled_from(",;\t"))
 def test_the_cells_of_another_csv_writer_come_back(kept, rows, separator):
@@ -160,6 +161,7 @@ def test_the_cells_of_another_csv_writer_come_back(kept, rows, separator):
     assert list(zip(*found.values(), strict=True)) == list(filter(any, right))
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=60, derandomize=True)
 @given(st.lists(st.none() | st.text(SPACES[:10] + "auü\u0308\u212b\u3000", max_size=4)))
 def test_the_fast_normal_form_equals_its_definition(values):

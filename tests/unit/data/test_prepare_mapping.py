@@ -45,6 +45,7 @@ def opened(data: bytes, key: bytes = KEYS.mapping) -> dict[str, str]:
     return dict(read_mapping(file, read_header(file), key))
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=50)
 @given(st.lists(st.text(st.characters(codec="utf-8"), max_size=8), max_size=20))
 def test_detokenizing_inverts_tokenizing(values: list[str]) -> None:

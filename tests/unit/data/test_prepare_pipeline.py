@@ -96,6 +96,7 @@ def test_budgets_are_whole_millionths() -> None:
 TEXTS = st.lists(st.none() | st.text(st.characters(codec="utf-8"), max_size=12), max_size=30)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=50)
 @given(TEXTS, st.binary(min_size=32, max_size=32))
 def test_tokens_are_deterministic_and_one_to_one_for_a_key(values: list[str | None], key: bytes) -> None:

@@ -185,6 +185,7 @@ def spenders(path: Path, count: int) -> Iterator[subprocess.Popen[str]]:
         yield process
 
 
+@pytest.mark.slow
 def test_of_processes_that_spend_the_same_budget_at_once_one_does(tmp_path: Path) -> None:
     path = tmp_path / "privacy.sqlite"
     ledger = PrivacyLedger(path)
@@ -235,6 +236,8 @@ preparing.prepared(
 """
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("point", "spent"),
     [

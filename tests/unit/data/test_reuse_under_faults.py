@@ -95,6 +95,7 @@ def invented(scene, epoch):
     return {"ciphertext": f"vault:v{epoch}:{b64encode(header + bytes(28)).decode()}"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("calls", "items"), [(12, 1000), (200, 1)])
 async def test_calls_that_time_out_leave_a_limited_number_of_requests(scene, calls, items):
     made = await scene.cipher.encrypt(b"kept")

@@ -75,6 +75,7 @@ def test_a_chips_files_hold_no_key_of_the_vendor() -> None:
     assert private == ["vek-key.pem"]
 
 
+@pytest.mark.slow
 def test_a_vendor_reads_back_from_its_files_and_makes_chips() -> None:
     vendor = development_vendor()
     again = DevelopmentVendor.from_files(vendor.to_files())
@@ -84,6 +85,8 @@ def test_a_vendor_reads_back_from_its_files_and_makes_chips() -> None:
     verify.verify(chip.sign_report(DATA, MEASUREMENT), chip.endorsements, pinned_roots=[vendor.root], now=CREATED_AT)
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", ["ark.pem", "ask.pem", "asvk.pem", "ark-key.pem", "ask-key.pem"])
 def test_a_vendors_file_that_is_missing_or_junk_is_named(name: str) -> None:
     files = development_vendor().to_files()
@@ -92,6 +95,7 @@ def test_a_vendors_file_that_is_missing_or_junk_is_named(name: str) -> None:
             DevelopmentVendor.from_files(wrong)
 
 
+@pytest.mark.slow
 def test_a_chips_key_that_is_not_its_certificates_is_refused() -> None:
     files = development_chip().to_files()
     for wrong in (

@@ -167,6 +167,7 @@ def test_an_oversize_document_is_refused_before_it_is_parsed() -> None:
     assert caught.value.reason is Reason.TOO_LARGE
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_mutated_documents_raise_only_the_typed_error(data: st.DataObject) -> None:
     raw = bytearray(DOCUMENT.to_bytes())

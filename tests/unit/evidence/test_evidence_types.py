@@ -38,6 +38,7 @@ def use(folder):
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
 
+@pytest.mark.slow
 def test_a_toy_type_takes_its_own_code_and_one_line(with_toy):
     done = use(with_toy)
     assert done.returncode == 0, done.stderr
@@ -54,6 +55,7 @@ def test_a_toy_type_takes_its_own_code_and_one_line(with_toy):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("member", ["trusts_development", "check_collateral"])
 def test_a_type_that_forgets_a_check_cannot_be_loaded(with_toy, member):
     module = with_toy / "keyquorum_core/attestation/toy/evidence_type.py"

@@ -218,6 +218,7 @@ def test_what_is_no_tdvf_is_refused(sections: list[tuple[int, int, int, int, int
         tdx_mrtd(firmware(tdvf=sections))
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.data())
 def test_no_bytes_make_the_readers_raise_anything_else(data: st.DataObject) -> None:

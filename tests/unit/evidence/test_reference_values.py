@@ -226,6 +226,7 @@ def test_every_kind_of_identity_has_its_own_grammar() -> None:
         assert all(HARDWARE[kind].fullmatch(each) for each in ids)
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(st.data())
 @example(None)

@@ -112,6 +112,7 @@ def every_flip(made: Tpm2Evidence) -> int:
     return count
 
 
+@pytest.mark.slow
 def test_every_bit_flip_in_a_real_quote_and_signature_is_refused() -> None:
     assert every_flip(real()) > 2000
 
@@ -179,14 +180,17 @@ def test_evidence_reads_back_as_it_was_written() -> None:
     assert (verified.secure_boot, len(verified.events or ())) == (True, 9)
 
 
+@pytest.mark.slow
 def test_every_bit_flip_in_quote_and_signature_is_refused() -> None:
     assert every_flip(evidence()) > 2000
 
 
+@pytest.mark.slow
 def test_every_bit_flip_in_an_ecdsa_quote_and_signature_is_refused() -> None:
     assert every_flip(evidence(soft_key("p256"))) > 1000
 
 
+@pytest.mark.slow
 def test_a_flip_anywhere_is_refused_or_has_no_effect() -> None:
     log, pcrs = secure_boot_log()
     made = evidence(
@@ -527,6 +531,7 @@ def test_a_quote_by_another_tpm_does_not_go_on() -> None:
 # Anything at all
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.data())
 def test_any_change_to_evidence_is_judged_and_never_raises_anything_else(data: st.DataObject) -> None:
@@ -539,6 +544,7 @@ def test_any_change_to_evidence_is_judged_and_never_raises_anything_else(data: s
         verify(changed)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     st.fixed_dictionaries(

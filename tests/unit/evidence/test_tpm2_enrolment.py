@@ -45,6 +45,7 @@ def ek(kind: str = "rsa") -> Public:
 NAME = parse_public(soft_key("rsa", 7).area()).name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", EK_KINDS)
 def test_only_the_tpm_with_both_keys_opens_a_credential(kind: str) -> None:
     key, area = soft_key(kind).private, ek(kind)
@@ -200,6 +201,7 @@ def test_expired_and_not_yet_valid_certificates_are_refused() -> None:
     refused(Reason.NOT_YET_VALID, lambda: verify(one, now=NOW - DAY - 1))
 
 
+@pytest.mark.slow
 def test_every_flipped_bit_of_an_ek_certificate_is_refused() -> None:
     one = maker()
     leaf, issuing, root = one.certificates()

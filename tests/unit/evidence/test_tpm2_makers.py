@@ -101,6 +101,7 @@ def test_googles_certificate_names_key_and_instance(tmp_path, capsys):
     assert (said["zone"], said["project"], said["instance_id"]) == ("europe-west6-a", "acme", "12345")
 
 
+@pytest.mark.slow
 def test_other_or_changed_certificates_of_google_are_refused():
     good, known = ak_certificate(), maker().certificates()[1:]
     wrong = [ak_certificate(usage="key_agreement"), ak_certificate(production=False), ak_certificate(instance=False)]

@@ -6,6 +6,8 @@ from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence, verify, verify_
 from keyquorum_core.errors import KeyquorumError
 from tests.support.machines.soft_tpm import PCRS, QuoteFields, evidence, soft_key
 
+pytestmark = pytest.mark.slow
+
 
 def outcome(check, data):
     try:

@@ -207,6 +207,7 @@ def test_a_weak_key_is_refused(kind: str) -> None:
     assert isinstance(refused(Reason.SIGNATURE, lambda: read_spki(soft_key(kind).spki)), RefusedError)
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_any_change_to_a_structure_gives_another_or_the_typed_error(data: st.DataObject) -> None:
     quote = QuoteFields().to_bytes()

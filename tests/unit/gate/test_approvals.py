@@ -112,6 +112,7 @@ def test_the_refusal_of_an_undecided_approval_also_ends_the_one_before(scene, fi
     show(committee)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ended_by", ["its date", "a refusal"])
 def test_an_approval_stays_replaced_if_a_continuation_leaves_out_the_next_one(tmp_path, ended_by):
     scene = Scene(tmp_path)
@@ -133,6 +134,7 @@ def test_an_approval_stays_replaced_if_a_continuation_leaves_out_the_next_one(tm
         scene.releases(job)
 
 
+@pytest.mark.slow
 def test_an_approval_stays_replaced_if_both_enter_a_new_log_in_the_other_order(tmp_path):
     scene = Scene(tmp_path)
     with closing(scene.committee) as committee:

@@ -73,6 +73,7 @@ def test_layout_is_pinned() -> None:
     assert binding.subject == hashlib.sha256(REQUEST.payload()).digest()
 
 
+@pytest.mark.slow
 @given(NAMES, NAMES, st.tuples(NAMES, NAMES))
 def test_no_two_keys_share_a_subject(owner: str, name: str, other: tuple[str, str]) -> None:
     same = (owner, name) == other

@@ -107,6 +107,7 @@ def test_g5_a_share_carries_the_lease_of_the_key_s_policy(committee: Committee, 
     assert node.leases.all(START + LEASE) == ()
 
 
+@pytest.mark.slow
 def test_a_renewal_on_new_evidence_for_the_same_keys_makes_the_lease_longer(
     holder: Holder, node: Node, clock: Clock
 ) -> None:
@@ -214,6 +215,7 @@ def test_evidence_that_no_hardware_signed_blames_nobody(holder: Holder, node: No
     node.gate.release(holder.request())
 
 
+@pytest.mark.slow
 def test_a_worker_whose_own_evidence_comes_late_is_not_quarantined(holder: Holder, node: Node, clock: Clock) -> None:
     """The coordinator delays evidence that the worker has signed for, to have the worker shut out."""
     node.gate.release(holder.request())
@@ -362,6 +364,7 @@ def test_a_custodian_says_what_its_gate_would_say_after_its_documents_end(holder
     assert caught.value.message in outlook.obstacle(node)
 
 
+@pytest.mark.slow
 def test_only_a_renewal_that_is_due_is_free_of_the_quota(tmp_path: Path, clock: Clock) -> None:
     committee = build_committee(tmp_path, clock=clock, inventory=MACHINES, quota=2)
     committee.open_all()
@@ -391,6 +394,7 @@ def test_only_a_renewal_that_is_due_is_free_of_the_quota(tmp_path: Path, clock: 
     committee.close()
 
 
+@pytest.mark.slow
 def test_evidence_that_was_saved_up_gives_no_series_of_free_renewals(tmp_path: Path, clock: Clock) -> None:
     committee = build_committee(tmp_path, clock=clock, inventory=MACHINES, quota=1)
     committee.open_all()

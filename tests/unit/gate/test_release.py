@@ -288,6 +288,7 @@ def test_a_window_that_makes_no_sense_cannot_be_made(change: dict[str, Any]) -> 
         dataclasses.replace(WINDOW, **change)
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(st.sampled_from([f.name for f in dataclasses.fields(Leaf)]), st.none() | st.integers() | st.text())
 )

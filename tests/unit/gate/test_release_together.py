@@ -231,6 +231,7 @@ def test_a_full_disk_at_a_write_loses_the_group_and_the_next_one_is_kept(
 ACTS = ("owner", "worker", "other machine", "unknown", "again")
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(
     st.lists(

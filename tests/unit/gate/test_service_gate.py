@@ -103,6 +103,7 @@ def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
     assert node.gate.release(scene.request(new))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["update", "revoke"])
 def test_a_hidden_service_of_release_0_2_ends_whatever_its_date(scene, command):
     """The coordinator does not show it to its owner, so the command does not know its id."""
@@ -146,6 +147,7 @@ def test_an_agent_takes_no_job_and_no_other_service(scene):
         assert caught.value.reason is Reason.WRONG_JOB
 
 
+@pytest.mark.slow
 def test_the_first_release_refuses_a_service(scene, tmp_path):
     read = "import sys, keyquorum_custodian.gate as gate; gate.peek_asked(sys.stdin.buffer.read())"
     old = {"env": {"PYTHONPATH": first_release(tmp_path / "old")}, "capture_output": True}

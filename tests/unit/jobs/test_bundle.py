@@ -420,6 +420,7 @@ COMPONENT = st.text(
 NAME = st.lists(COMPONENT.filter(lambda c: c not in {".", ".."}), min_size=1, max_size=4).map("/".join)
 
 
+@pytest.mark.slow
 @settings(max_examples=80, suppress_health_check=[HealthCheck.filter_too_much])
 @given(st.dictionaries(NAME, st.binary(max_size=1500), max_size=6), st.randoms())
 def test_whatever_is_packed_comes_back(files: dict[str, bytes], random: Any) -> None:
@@ -434,6 +435,7 @@ def test_whatever_is_packed_comes_back(files: dict[str, bytes], random: Any) -> 
     assert len(data) == bundle_size((name, len(content)) for name, content in files.items())
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.data())
 def test_a_mutated_bundle_is_refused_or_another_bundle(data: st.DataObject) -> None:

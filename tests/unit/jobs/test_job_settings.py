@@ -80,6 +80,7 @@ def test_a_secret_cannot_be_guessed_from_its_digest(folder):
     assert read_folder(folder).subjects() != read_folder(folder).subjects()
 
 
+@pytest.mark.slow
 def test_requirements_are_resolved_once_until_an_included_file_changes(folder, index):
     write(folder, {"requirements.txt": "-r base.txt", "base.txt": "solver"})
     assert packages(folder) == ["grid-1.0", "solver-1.0"]
@@ -93,6 +94,7 @@ def test_requirements_are_resolved_once_until_an_included_file_changes(folder, i
     assert packages(write(folder, {"job.toml": "packages = false"})) == []
 
 
+@pytest.mark.slow
 def test_progress_names_each_package_that_is_resolved_and_fetched(folder, index):
     reports = []
     wheels_for(write(folder, {"requirements.txt": "solver"}) / "requirements.txt", Target(), progress=reports.append)
@@ -100,6 +102,7 @@ def test_progress_names_each_package_that_is_resolved_and_fetched(folder, index)
     assert [each.detail.split("-")[0] for each in reports if each.part == "downloading"] == ["solver", "grid"]
 
 
+@pytest.mark.slow
 def test_markers_are_those_of_the_workers_python(folder, index):
     write(folder, {"requirements.txt": "solver", "job.toml": 'python = "3.15"'})
     assert "future_only-1.0" in packages(folder)
@@ -113,6 +116,8 @@ POETRY = (
 )
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("name", "text", "more"), [("pylock.toml", PYLOCK, ""), ("poetry.lock", POETRY, 'python = "3.15"')]
 )
@@ -124,6 +129,7 @@ def test_a_lock_file_pins_versions_and_hashes(folder, index, name, text, more):
         packages(write(folder, {name: text % ("0" * 64)}))
 
 
+@pytest.mark.slow
 def test_the_lock_file_of_uv_is_used(folder, index):
     write(folder, {"pyproject.toml": '[project]\nname = "job"\nversion = "1"\ndependencies = ["grid"]'})
     subprocess.run([sys.executable, "-m", "uv", "lock", "-q", "--python", sys.executable], cwd=folder, check=True)

@@ -109,6 +109,7 @@ def test_layout_of_the_manifest_is_pinned() -> None:
     assert m.subject(PAYLOAD) == hashlib.sha256(PAYLOAD).digest()
 
 
+@pytest.mark.slow
 @given(st.text(st.characters(codec="utf-8", min_codepoint=32), min_size=1, max_size=20))
 @settings(max_examples=150, deadline=None)
 def test_the_payload_is_rfc_8785_whatever_the_arguments_hold(argument: str) -> None:
@@ -321,6 +322,7 @@ PARSERS = (m.parse, m.Opening.parse, m.ResultStatement.parse)
 JSON = st.recursive(st.none() | st.booleans() | st.integers() | st.text(max_size=5), lambda x: st.lists(x, max_size=3), max_leaves=4)  # noqa: E501  # fmt: skip
 
 
+@pytest.mark.slow
 @given(st.sampled_from(("predicate", "resources", "")), st.data())
 @settings(max_examples=200, deadline=None)
 def test_manifest_shaped_json_raises_only_our_errors(where: str, data: st.DataObject) -> None:

@@ -99,6 +99,7 @@ def test_a_whole_chain_is_taken_and_says_that_it_is_whole() -> None:
     assert caught.value.reason is Reason.DIGEST
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(st.permutations(range(4)), st.integers(1, 4))
 def test_any_other_order_or_choice_of_batches_breaks_it(order: list[int], count: int) -> None:

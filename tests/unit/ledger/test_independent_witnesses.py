@@ -71,6 +71,7 @@ async def ask(witnesses: IndependentWitnesses) -> None:
     await witnesses.ask(witnesses._witnesses[0])
 
 
+@pytest.mark.slow
 async def test_it_finds_out_where_a_witness_is_and_keeps_its_word(tmp_path: Path) -> None:
     log = Log()
     async with serving(tmp_path / "w", log) as (witness, url):
@@ -86,6 +87,7 @@ async def test_it_finds_out_where_a_witness_is_and_keeps_its_word(tmp_path: Path
         await ask(asking(log, url, *witness.witness_key.pair))
 
 
+@pytest.mark.slow
 async def test_one_key_of_a_public_witness_is_enough(tmp_path: Path) -> None:
     """Its other lines mean nothing to this log."""
     log = Log()
@@ -103,6 +105,7 @@ async def refusal(witnesses: IndependentWitnesses) -> KeyquorumError:
     return caught.value
 
 
+@pytest.mark.slow
 async def test_a_witness_with_another_history_or_more_of_it_is_told_from_one_that_fails(tmp_path: Path) -> None:
     log = Log()
     async with serving(tmp_path / "w", log) as (witness, url):

@@ -123,6 +123,7 @@ def test_known_roots() -> None:
             grown.append(leaves[size])
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.binary(max_size=4), max_size=40), max_size=5))
 def test_leaves_in_batches_give_the_same_root(batches: list[list[bytes]]) -> None:
     grown = CompactRange()
@@ -138,6 +139,7 @@ def test_hashes_are_domain_separated() -> None:
     assert hashlib.sha256(b"").digest() == EMPTY_ROOT
 
 
+@pytest.mark.slow
 def test_every_inclusion_proof_up_to_size_70_verifies() -> None:
     for size in range(1, len(LEAVES) + 1):
         for index in range(size):
@@ -146,6 +148,7 @@ def test_every_inclusion_proof_up_to_size_70_verifies() -> None:
             verify_inclusion(LEAVES[index], index, size, proof, ROOTS[size])
 
 
+@pytest.mark.slow
 def test_every_consistency_proof_up_to_size_70_verifies() -> None:
     for size2 in range(1, len(LEAVES) + 1):
         verify_consistency(0, EMPTY_ROOT, size2, ROOTS[size2], [])

@@ -230,6 +230,7 @@ def test_a_tree_of_tiles_has_the_same_roots_and_proofs(size: int) -> None:
         assert tree.root(at) == naive_root(0, at)
 
 
+@pytest.mark.slow
 def test_three_levels_of_tiles(store: Store) -> None:
     tree = TileTree(70_000, store.read)
     root = tree.root()
@@ -240,6 +241,7 @@ def test_three_levels_of_tiles(store: Store) -> None:
         verify_consistency(old, naive_root(0, old), 70_000, root, tree.consistency_proof(old))
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=30, deadline=None)
 def test_any_earlier_tree_is_provable_from_later_tiles(store: Store, data: st.DataObject) -> None:

@@ -26,6 +26,8 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from tests.support.scenes.ledger_world import NOW, ORIGIN, LogServer, TestLog, World, serve
 
+pytestmark = pytest.mark.slow
+
 WORLD = World()
 JOB = "a" * 26
 OTHER = "b" * 26

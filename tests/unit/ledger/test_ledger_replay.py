@@ -69,6 +69,7 @@ def test_every_leaf_of_a_log_is_given_out_once_and_in_order(log: TestLog, size: 
     assert replay(at(log, size), size, log.root(size)) == LEAVES[:size]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [65_535, 65_536, 65_537, 65_792, 70_000])
 def test_three_levels_of_tiles_are_checked(long_log: TestLog, size: int) -> None:
     files = at(long_log, size)
@@ -112,6 +113,7 @@ def refusal(call: Callable[[], object]) -> KeyquorumError:
     return caught.value
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.data())
 def test_every_change_of_any_served_byte_is_refused(data: st.DataObject) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 from collections import defaultdict
 
+import pytest
 from hypothesis import example, given, seed, settings
 from hypothesis import strategies as st
 
@@ -47,6 +48,7 @@ class Model:
         self.acts_for |= {each: heir for each, last in self.acts_for.items() if last == giver} | {giver: heir}
 
 
+@pytest.mark.slow
 @seed(1)
 @settings(max_examples=200)
 @given(st.lists(st.tuples(PEOPLE, PEOPLE, st.booleans()), min_size=3, max_size=40))

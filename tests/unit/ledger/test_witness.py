@@ -496,6 +496,7 @@ def test_a_failing_disk_leaves_everything_as_it_was(scene: Scene) -> None:
 # -- any order of events -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3), st.booleans()), max_size=12))
 @settings(max_examples=40, deadline=None)
 def test_whatever_is_shown_in_whatever_order_only_extensions_are_accepted(

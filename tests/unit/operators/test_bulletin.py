@@ -84,12 +84,14 @@ def test_who_signed_is_told_and_signatures_are_gathered_one_by_one() -> None:
     assert peek_bulletin(envelope).signers == ()
 
 
+@pytest.mark.slow
 @given(body=st.dictionaries(st.text(max_size=8), json_values, max_size=4))
 def test_any_body_without_floats_comes_back(body: dict[str, Any]) -> None:
     made = dataclasses.replace(MADE, body=body)
     assert Bulletin.parse(made.payload()) == made
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(position=st.integers(0, len(MADE.payload()) - 1), byte=st.integers(0, 255))
 def test_any_other_byte_is_another_bulletin_or_none(position: int, byte: int) -> None:

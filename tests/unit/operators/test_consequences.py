@@ -22,6 +22,7 @@ from keyquorum_core.policy.facts import DataFacts, JobFacts
 from tests.support.boards.founded import OPERATORS, agree, founded, key_of, scene, stated_by
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 THREE = ("ch-1", "de-1", "is-1")

@@ -58,6 +58,7 @@ def test_vector(vector: dict[str, Any]) -> None:
         assert caught.value.reason == vector["expect"]
 
 
+@pytest.mark.slow
 @given(st.sets(st.text("abcdefghij234567", min_size=26, max_size=26), max_size=8), st.data())
 def test_nothing_revoked_is_ever_lost_along_a_chain_of_versions(jobs: set[str], data: st.DataObject) -> None:
     previous = Revocations.read(bulletin("revocations", body(*(entry("job", each) for each in sorted(jobs))), 1))

@@ -57,6 +57,7 @@ def test_an_unknown_attribute_is_refused_with_those_there_are() -> None:
     assert "attributes of Worker: region, provider, machine, model, evidence" in error.expected
 
 
+@pytest.mark.slow
 @given(st.from_regex(r"[a-z_]{3,20}", fullmatch=True))
 def test_no_attribute_outside_the_schema_passes(name: str) -> None:
     condition = f"resource.{name} == resource.{name}"

@@ -312,6 +312,7 @@ def alike(draw: st.DrawFn) -> list[Request]:
 requests = alike().map(lambda found: found[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("condition", CONDITIONS)
 @pytest.mark.parametrize("base", [0, 1])
 def test_what_is_remembered_tells_apart_whatever_a_condition_can(condition: str, base: int) -> None:
@@ -328,6 +329,7 @@ def test_what_is_remembered_tells_apart_whatever_a_condition_can(condition: str,
         assert (decision.permitted, decision.policies, decision.failed) == engine.decide_afresh(request)
 
 
+@pytest.mark.slow
 @given(policy_texts(), alike())
 @settings(max_examples=150, deadline=None)
 def test_slices_and_memory_never_change_a_decision(texts: list[str], asked: list[Request]) -> None:
@@ -337,6 +339,7 @@ def test_slices_and_memory_never_change_a_decision(texts: list[str], asked: list
         assert (decision.permitted, decision.policies, decision.failed) == engine.decide_afresh(request)
 
 
+@pytest.mark.slow
 @given(policy_texts(), requests, st.randoms(use_true_random=False))
 @settings(max_examples=100, deadline=None)
 def test_the_order_of_policies_decides_nothing(texts: list[str], request: Request, random: Any) -> None:
@@ -353,6 +356,7 @@ def test_the_order_of_policies_decides_nothing(texts: list[str], request: Reques
         assert split.decide(request) == one
 
 
+@pytest.mark.slow
 @given(policy_texts(), policy_texts(), requests)
 @settings(max_examples=100, deadline=None)
 def test_a_further_forbid_never_turns_a_denial_into_a_permit(

@@ -14,6 +14,8 @@ import pytest
 
 import keyquorum_protos.v1
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 CALLERS = ("client/keyquorum", "gpu_worker/keyquorum_gpu_worker", "runtime/keyquorum_runtime/caller")
 SOURCES = [path for folder in CALLERS for path in (ROOT / folder).rglob("*.py")]

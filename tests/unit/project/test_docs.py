@@ -34,6 +34,7 @@ def test_every_link_leads_somewhere(page: Path) -> None:
         assert not anchor or anchor in anchors(found), target
 
 
+@pytest.mark.slow
 def test_pages_that_the_source_names_exist() -> None:
     files = [
         each for folder in SOURCES for kind in ("*.py", "*.proto", "*.yaml") for each in (ROOT / folder).rglob(kind)

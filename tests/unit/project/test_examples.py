@@ -83,6 +83,7 @@ def h2_by_diagonalisation() -> float:
     return float(np.linalg.eigvalsh(matrix)[0]) + float(hamiltonian["nuclear_repulsion_hartree"])
 
 
+@pytest.mark.slow
 def test_vqe_finds_the_literature_energy(tmp_path: Path) -> None:
     result = run_as_a_job("h2_vqe", tmp_path, descents=3)
     assert result["energy_hartree"] == pytest.approx(result["literature_hartree"], abs=1e-10)
@@ -140,6 +141,7 @@ def black_scholes(spot: float, strike: float, rate: float, dividend: float, sigm
     return spot * math.exp(-dividend * years) * phi(d1) - strike * math.exp(-rate * years) * phi(d1 - total)
 
 
+@pytest.mark.slow
 def test_the_basket_agrees_with_its_analytic_control(tmp_path: Path) -> None:
     result = run_as_a_job("basket_option", tmp_path, paths=200_000)
     assert abs(result["geometric_z_score"]) < 4

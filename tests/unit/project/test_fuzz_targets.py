@@ -21,6 +21,7 @@ def test_a_target_takes_its_seed_and_refuses_it_cut_short(target: Target) -> Non
         target.accepts(data)  # raises any exception that is not a typed error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", TARGETS.values(), ids=TARGETS)
 def test_random_bytes_and_changed_seeds_raise_only_our_errors(target: Target) -> None:
     seeds = list(target.seeds())

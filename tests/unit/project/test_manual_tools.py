@@ -64,6 +64,7 @@ def build(tmp_path):
     return build
 
 
+@pytest.mark.slow
 def test_the_site_has_linked_files_and_loads_nothing_from_elsewhere(build, tmp_path):
     done = build("[a](page.md#jobtoml-what-its-for) [b](../example/)")
     assert done.returncode == 0, done.stderr
@@ -73,6 +74,7 @@ def test_the_site_has_linked_files_and_loads_nothing_from_elsewhere(build, tmp_p
     )
 
 
+@pytest.mark.slow
 def test_the_site_reports_broken_links_and_lost_pages(build):
     done = build("[a](gone.md) [b](#nowhere) [c](../example/gone.py)")
     assert done.returncode == 1

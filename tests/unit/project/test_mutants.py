@@ -81,7 +81,5 @@ def test_results_are_kept_for_moved_code_but_not_for_changed_code():
 
 
 def test_an_excuse_can_name_one_part_of_a_condition():
-    source = (
-        "def judge(n):\n    # Redundant (len(n)): too short.\n    if len(n) > 9 or n:\n        raise ValueError\n"
-    )
+    source = "def judge(n):\n    # Redundant (len(n)): too short.\n    if len(n) > 9 or n:\n        raise ValueError\n"
     assert {text: check.excuse for text, check in _load(source)[0].items()} == {"len(n) > 9": "too short.", "n": ""}

@@ -53,6 +53,7 @@ def test_every_module_and_every_exported_name_is_still_there() -> None:
     assert missing == {*GONE_MODULES, *GONE_NAMES}
 
 
+@pytest.mark.slow
 def test_every_form_of_import_gives_the_present_module() -> None:
     python("""
 import keyquorum.operators.keys
@@ -87,6 +88,7 @@ def test_the_tables_load_no_other_module() -> None:
     assert inner == {"legacy", "legacy.moved", "legacy.old_names"}
 
 
+@pytest.mark.slow
 def test_the_product_works_without_the_old_names() -> None:
     """Without the tables, an old path in the source fails to import. mypy finds those inside functions."""
     python("""

@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.processes.interfaces import broken, describe
 
+pytestmark = pytest.mark.slow
+
 DATA = Path(__file__).parents[2] / "data"
 
 

@@ -45,6 +45,7 @@ def test_any_other_setting_leaves_the_work_to_pip(setting):
     assert uv_variables({setting: "1"}) is None
 
 
+@pytest.mark.slow
 def test_a_file_with_another_hash_is_refused_by_both_installers(tmp_path, capfd):
     wheel = tmp_path / "sample-1-py3-none-any.whl"
     with zipfile.ZipFile(wheel, "w") as archive:

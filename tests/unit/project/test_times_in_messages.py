@@ -95,6 +95,7 @@ def sources() -> list[Path]:
     return sorted(file for file in files if file != ROOT / "core/keyquorum_core/times.py")
 
 
+@pytest.mark.slow
 def test_no_message_gives_a_time_as_a_number() -> None:
     files = sources()
     assert len(files) > 500

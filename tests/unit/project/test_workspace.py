@@ -67,6 +67,7 @@ def test_all_distributions_have_the_same_version() -> None:
 CLOCKS_AND_FILES = {"now", "utcnow", "today", "open"}
 
 
+@pytest.mark.slow
 def test_core_reads_no_clock_and_opens_no_file() -> None:
     """import-linter forbids the modules. This checks what remains: builtins, and methods of permitted modules."""
     found = []
@@ -121,6 +122,7 @@ def test_every_package_lists_its_modules() -> None:
     assert wrong == {}
 
 
+@pytest.mark.slow
 def test_no_modules_import_one_another_in_a_circle() -> None:
     """Imports for type checkers count, too."""
     graph = grimp.build_graph(*(path.name for package in PACKAGES for path in _roots(package)), cache_dir=None)
@@ -153,6 +155,7 @@ def test_no_folder_has_more_than_twenty_modules() -> None:
     assert {str(folder.relative_to(ROOT)): count for folder, count in modules.items() if count > 20} == {}
 
 
+@pytest.mark.slow
 def test_no_log_call_repeats_a_member_of_its_error():
     """``log(kind=…, **error.as_dict())`` raises, and only on a path that rarely runs."""
     members = keyquorum.KeyquorumError(keyquorum.Reason.INTERNAL, "").as_dict()

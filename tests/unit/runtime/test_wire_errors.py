@@ -60,6 +60,7 @@ def test_error_info_of_another_domain_is_not_ours() -> None:
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=500)
 
 
+@pytest.mark.slow
 @given(TEXT.map(lambda t: t * 10), st.dictionaries(TEXT, TEXT, max_size=40), st.binary())
 def test_whatever_a_peer_sends_is_read_without_an_exception(
     message: str, metadata: dict[str, str], junk: bytes

@@ -99,6 +99,7 @@ def test_a_real_document_is_refused_where_aws_is_not_pinned() -> None:
     refused(Reason.ROOT_NOT_PINNED, lambda: nitro.verify(document, pinned_roots=pinned, now=REAL_TIME))
 
 
+@pytest.mark.slow
 def test_every_bit_flip_in_a_real_document_is_refused() -> None:
     """2 200 flips anywhere in the document: headers, payload, certificates, signature."""
     document = real()
@@ -458,6 +459,7 @@ ITEMS = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.sampled_from(sorted(nitro_vendor().members())), ITEMS)
 def test_any_member_raises_nothing_but_ours(member: str, value: Any) -> None:

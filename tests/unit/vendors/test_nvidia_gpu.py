@@ -99,6 +99,7 @@ def test_a_real_report_with_a_broken_signature_is_refused() -> None:
     )
 
 
+@pytest.mark.slow
 def test_bit_flips_in_a_real_report_are_refused() -> None:
     report, chain = real()
     choose = random.Random("nvidia")  # noqa: S311 - a fixed sample
@@ -111,6 +112,7 @@ def test_bit_flips_in_a_real_report_are_refused() -> None:
             nvidia_gpu.verify(bytes(flipped), [chain], pinned_roots=NVIDIA_DEVICE_ROOTS, now=JANUARY_2025)
 
 
+@pytest.mark.slow
 def test_bit_flips_in_a_real_chain_are_refused() -> None:
     report, chain = real()
     ders = read_certificates([chain])
@@ -255,6 +257,7 @@ def test_a_changed_or_foreign_signature_is_refused() -> None:
         refused(Reason.SIGNATURE, lambda changed=changed: verify(changed))  # type: ignore[misc]
 
 
+@pytest.mark.slow
 def test_bit_flips_in_a_report_of_ours_are_refused() -> None:
     report = gpu().report()
     for bit in random.Random("ours").sample(range(8 * len(report)), 300):  # noqa: S311

@@ -68,6 +68,7 @@ def test_the_device_root_does_not_pass_for_the_rim_root() -> None:
     refused(Reason.ROOT_NOT_PINNED, lambda: verify_rim(real(), pinned_roots=NVIDIA_DEVICE_ROOTS, now=JANUARY_2025))
 
 
+@pytest.mark.slow
 def test_bit_flips_in_the_real_rim_are_refused() -> None:
     data = real()
     certificates = data.index(b"<ds:KeyInfo>")
@@ -79,6 +80,7 @@ def test_bit_flips_in_the_real_rim_are_refused() -> None:
             verify_rim(bytes(flipped), pinned_roots=NVIDIA_RIM_ROOTS, now=JANUARY_2025)
 
 
+@pytest.mark.slow
 def test_bit_flips_in_the_real_rims_chain_are_refused_or_without_effect() -> None:
     data = real()
     genuine = verify_rim(data, pinned_roots=NVIDIA_RIM_ROOTS, now=JANUARY_2025)
@@ -345,6 +347,7 @@ def test_files_are_sorted_by_how_they_begin() -> None:
     assert not looks_like_rim(b"")
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.sampled_from(["ns0:Resource", "ns0:Meta", "ds:Signature", "a", "ns0:Payload"]), max_size=8))
 def test_no_arrangement_of_elements_makes_the_reader_raise_anything_else(names: list[str]) -> None:

@@ -194,6 +194,7 @@ def test_a_list_that_is_not_this_chains_is_refused() -> None:
     refused(Reason.MALFORMED, lambda: accept((crl(extensions=((x509.CRLNumber(7), True),)),)))
 
 
+@pytest.mark.slow
 def test_every_bit_flip_in_a_list_is_refused() -> None:
     made = crl(serials=(5,))
     assert looks_like_crl(made)

@@ -112,6 +112,7 @@ def test_a_real_quote_is_refused_where_intel_is_not_pinned() -> None:
     refused(Reason.ROOT_NOT_PINNED, lambda: tdx.verify(quote, collateral, pinned_roots=pinned, now=JULY_2025))
 
 
+@pytest.mark.slow
 def test_every_bit_flip_in_a_real_quote_is_refused() -> None:
     """2 400 flips anywhere in the quote: header, body, both signatures, keys, QE report, lengths, PCK chain, filler."""
     quote, collateral = real()
@@ -125,6 +126,7 @@ def test_every_bit_flip_in_a_real_quote_is_refused() -> None:
             tdx.verify(bytes(flipped), collateral, pinned_roots=INTEL_ROOTS, now=JULY_2025)
 
 
+@pytest.mark.slow
 def test_every_bit_flip_in_real_collateral_is_refused() -> None:
     quote, collateral = real()
     for bit in random.Random("collateral").sample(range(8 * len(collateral)), 500):  # noqa: S311
@@ -556,6 +558,7 @@ def test_a_moment_out_of_range_is_refused(now: int) -> None:
 # Anything at all
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.sampled_from(sorted(intel_vendor().members())), st.text(max_size=300))
 def test_any_member_of_the_collateral_raises_nothing_but_ours(member: str, text: str) -> None:

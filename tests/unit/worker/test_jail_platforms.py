@@ -18,6 +18,8 @@ from keyquorum_gpu_worker.jail.served_sockets import Loopback
 from tests.support.machines import platforms
 from tests.support.machines.platforms import PLATFORMS, check_on, run_on
 
+pytestmark = pytest.mark.slow
+
 # Under bubblewrap, root only has another number. The kernel still exempts it from the limit on processes.
 ROOT_FAILS = {"limits"} if os.stat("/proc/version").st_uid == os.geteuid() else set()
 REFUSED = """
@@ -44,6 +46,7 @@ def test_a_user_with_namespaces_can_run_every_kind_of_job() -> None:
     assert checks["image"]["detail"] == "installed and used"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("place", ["/check/my venv", "/data/check"])
 def test_the_checks_pass_wherever_the_worker_is_installed(tmp_path: Path, place: str) -> None:
     platforms.require("user namespaces")
@@ -59,6 +62,7 @@ def test_the_checks_pass_wherever_the_worker_is_installed(tmp_path: Path, place:
     assert (checks["image"], checks["data"]) == (True, True), said
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("platform", ["restricted pod", "containerd 1.6", "masked /proc"])
 def test_ordinary_programs_work(platform: str) -> None:
     run = run_on(

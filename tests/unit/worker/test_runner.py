@@ -149,6 +149,7 @@ def test_folder_is_private_and_prefers_memory(folder: ScratchFolder) -> None:
         assert folder.protection == "memory"
 
 
+@pytest.mark.slow
 def test_a_folder_on_a_disk_is_encrypted_if_its_file_system_can(tmp_path: Path) -> None:
     disk, mounted = tmp_path / "disk", tmp_path / "mounted"
     mounted.mkdir()
@@ -244,6 +245,7 @@ def test_sweep_leaves_a_folder_whose_lock_is_held(tmp_path: Path) -> None:
         disguised.rename(mine.path)
 
 
+@pytest.mark.slow
 def test_killed_workers_job_dies_and_its_folder_is_swept(tmp_path: Path) -> None:
     """kill -9 in the middle: the kernel ends the job, the next start removes the plaintext."""
     code = f"""

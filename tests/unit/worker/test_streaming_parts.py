@@ -216,6 +216,7 @@ print(sum(model[::4096]))
 """
 
 
+@pytest.mark.slow
 def test_a_mapped_file_leaves_the_memory_but_what_the_program_has_changed_stays(tmp_path):
     window, loaded = recording(64)
     with mounted(tmp_path, window, room=256 << 20) as file:

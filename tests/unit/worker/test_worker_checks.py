@@ -70,6 +70,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return create(tmp_path_factory.mktemp("local") / "cluster").worker
 
 
+@pytest.mark.slow
 def test_a_worker_that_cannot_install_a_wheel_at_its_start_offers_no_packages(
     monkeypatch: pytest.MonkeyPatch, folder: Path
 ) -> None:
@@ -80,6 +81,7 @@ def test_a_worker_that_cannot_install_a_wheel_at_its_start_offers_no_packages(
     assert {"packages", "data"} & set(worker._machine.features) == {"data"}
 
 
+@pytest.mark.slow
 def test_the_check_command_names_what_failed_and_exits_with_1(folder: Path, tmp_path: Path) -> None:
     def check(directory: Path, *more: str) -> tuple[int, str]:
         command = [*program("keyquorum-worker"), "check", f"--dir={directory}", *more]

@@ -84,6 +84,7 @@ def test_a_certificate_under_a_later_roster_than_the_pinned_one_is_done_without(
     assert (documents.rules.quorum, documents.rules.terms) == (world.quorum, None)
 
 
+@pytest.mark.slow
 def test_a_certificate_comes_with_only_the_rosters_that_it_needs_also_after_many(world, job, tmp_path):
     chain = [world.roster]
     for version in range(2, 71):
