@@ -27,6 +27,7 @@ from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token, needs
 pytestmark = [
     pytest.mark.slow,
     needs_softhsm,
+    # python-pkcs11 ends a search when it is garbage, and complains if the session is gone by then.
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 KEY_ID = bytes(range(16))
