@@ -17,6 +17,7 @@ __all__ = ["five"]
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.quick
 def test_a_later_thief_of_the_targets_keystore_gets_no_erased_seed(five):
     repair, destroy = prepare(five)
     key, stolen = derived_by_holders(five, 2), {}
@@ -37,6 +38,7 @@ def test_a_later_thief_of_the_targets_keystore_gets_no_erased_seed(five):
     refused(Reason.STATE, store.ceremony_key, repair.id)
 
 
+@pytest.mark.quick
 def test_no_gift_is_made_after_the_receipt(five):
     repair, destroy = prepare(five)
     repair.propose()

@@ -42,6 +42,7 @@ def test_admins_see_a_registration_that_was_delayed_until_they_were_asked(scene)
     assert [name for name in committee.ids if REGISTERED in shown(committee, name)] == list(committee.ids)
 
 
+@pytest.mark.quick
 def test_the_admin_of_a_custodian_that_is_cut_off_is_warned(scene):
     committee = scene.committee
     enter(committee, registration(committee), names=committee.ids[1:], cosigners=committee.ids[1:])

@@ -204,6 +204,7 @@ def test_a_release_that_the_new_log_repeats_does_not_undo_a_registration_that_wa
     refused(Reason.STATE, by_policy(due).propose_one, "ch-1")
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["in a new log", "between two new logs"])
 def test_consents_from_before_a_notice_erase_nothing_if_the_notices_change_places(due, how, monkeypatch):

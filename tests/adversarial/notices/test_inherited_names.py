@@ -34,6 +34,7 @@ def test_only_a_decided_removal_of_an_heir_frees_the_inherited_name(owners, remo
     assert (len(words), gets_key) == ((3, True) if removal == "decided" else (0, False))
 
 
+@pytest.mark.quick
 def test_the_undecided_end_of_a_transfer_frees_no_name(owners):
     owners.announce(heir=owners.admit("carol"))
     owners.announce(fresh(owners), by_operators=True)

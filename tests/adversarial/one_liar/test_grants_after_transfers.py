@@ -39,6 +39,7 @@ def granted_service(local, **limits):
     return service
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["handed over", "handed over and revoked", "recovered"])
 def test_a_service_does_not_keep_a_grant_to_its_retired_identity(local, how):

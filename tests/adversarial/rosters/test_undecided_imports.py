@@ -25,6 +25,7 @@ pytestmark = pytest.mark.slow
 PAUSES = keys._IMPORT_PAUSES
 
 
+@pytest.mark.quick
 def test_a_fork_confirms_no_retired_epoch(tmp_path, tmp_path_factory, monkeypatch):
     def echoed(_, question):
         said = state(c.nodes["ch-1"], question)

@@ -51,6 +51,7 @@ def test_a_forks_transfer_hides_no_inherited_limit(c, earlier):
             check_slots(request, 2, node.changes, node.control, with_data=False)
 
 
+@pytest.mark.quick
 def test_a_forks_transfer_brings_back_no_revoked_service(c, earlier):
     (first, second), subject, now = (each.identity for each in earlier), bytes(32), int(c.clock())
     listed = ListedService(revocation_id(subject), now + 30 * DAY)

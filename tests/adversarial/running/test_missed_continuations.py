@@ -171,6 +171,7 @@ def test_all_serve_when_the_two_returned_custodians_cosign(five, fork):
     assert serving(five) == set(five.ids)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("more", [{"jurisdictions": 3}, {"include": {"jurisdiction": "CH"}}], ids=str)
 def test_a_rule_with_stricter_jurisdictions_waits_for_every_custodian(five, more):

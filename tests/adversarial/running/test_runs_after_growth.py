@@ -18,6 +18,7 @@ from tests.support.scenes.transitions import continue_log, enter_offers, next_ro
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("honest_words", ["entered", "withheld"])
 def test_an_earlier_quorum_cannot_bring_back_spent_runs(tmp_path, honest_words):

@@ -76,6 +76,7 @@ def test_a_continuation_does_not_open_a_retired_epoch(five, trick):
     assert served(five, Job(five, epoch=2).request()) == set(five.ids)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("repeated", [False, True])
 def test_a_continuation_that_loses_the_certificate_does_not_open_the_epoch(five, repeated):
