@@ -320,6 +320,7 @@ class Witness:
 
         Raises ``NOT_FOUND`` for another log or before the first checkpoint, and the errors of :meth:`cosign`.
         """
+        # Redundant (self._trust is None): without a log no checkpoint is accepted or restored, so there is no note.
         if self._trust is None or not self._last.note or origin_sha256 != origin_digest(self._trust.log.origin):
             raise StateError(Reason.NOT_FOUND, "this witness has not cosigned a checkpoint of this log")
         self._may_cosign()
