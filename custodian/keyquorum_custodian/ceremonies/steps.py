@@ -207,6 +207,7 @@ class Steps:
             self._destroying.check(plan)
         # This can accept a new log, and with it the kept changes. Steps that need a current view raise its error later.
         with suppress(RefusedError):
+            # Redundant: only its effect is needed here. Its refusal is suppressed, and `_require_current` repeats it.
             self._seat.require_current(self._seat.now())
         # The coordinator could let the first checks pass on an old view, and bring it up to date while this waits.
         self._check_standing(plan, known=known)

@@ -1,0 +1,56 @@
+"""A transfer's mark that is kept from a lost log can only restrict. The log's own marks restrict too."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.cluster.files.keyfiles import PublicKeys
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.transfers import Step, Transfer, retired, transferred
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import Reason
+from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.trust.owners import Owners, add_owner
+from tests.support.ceremonies import refused
+
+
+@pytest.fixture(scope="module")
+def keys():
+    return SimpleNamespace(**{each: Identity.generate().public for each in ("first", "second", "bob", "carol")})
+
+
+def owners_in(folder, **identities):
+    for name, identity in identities.items():
+        add_owner(folder, PublicKeys(name, "owner", identity, RecipientKey.generate().public).to_bytes())
+    return Owners(folder)
+
+
+def transfer_marks(giver, heir_name, heir):
+    step = Step("hospital", heir_name, heir.fingerprint, True)
+    return {transferred("hospital"): giver.fingerprint, retired(giver.fingerprint): str(step)}
+
+
+def ledger(decided, kept):
+    """A custodian's view of these marks. A kept mark has no leaf."""
+    in_log = {topic: InForce("ab" * 32, means, 1, bytes) for topic, means in decided.items()}
+    lost = {topic.tag: [InForce("cd" * 32, means, 0, bytes)] for topic, means in kept.items()}
+    return SimpleNamespace(newest=in_log.get, kept=lambda tag, _size: lost.get(tag, []), stated_size=2)
+
+
+def test_a_kept_mark_does_not_give_a_name_back_to_a_chain_that_the_log_has_displaced(tmp_path, keys):
+    owners = owners_in(tmp_path, bob=keys.bob, carol=keys.carol)
+    decided = transfer_marks(keys.first, "bob", keys.bob) | transfer_marks(keys.second, "carol", keys.carol)
+    assert Control(owners, ledger(decided, {})).identity("hospital") == keys.carol
+    control = Control(owners, ledger(decided, {transferred("hospital"): keys.first.fingerprint}))
+    error = refused(Reason.UNKNOWN_OWNER, control.identity, "hospital")
+    assert {error.expected, error.actual} == {keys.bob.fingerprint[:16], keys.carol.fingerprint[:16]}
+
+
+def test_operators_cannot_take_a_name_from_an_heir_that_only_a_lost_log_has(tmp_path, keys):
+    """In the log, the name belongs to bob, who is gone."""
+    owners, decided = owners_in(tmp_path, hospital=keys.carol), transfer_marks(keys.first, "bob", keys.bob)
+    order = Transfer("hospital", keys.bob, "dora", "ef" * 32, True)
+    Control(owners, ledger(decided, {})).require_no_third(order)
+    control = Control(owners, ledger(decided, transfer_marks(keys.second, "hospital", keys.carol)))
+    assert refused(Reason.UNKNOWN_OWNER, control.require_no_third, order).message == "hospital has another identity"
