@@ -67,6 +67,7 @@ def test_without_a_defence_the_search_finds_a_fault(families, monkeypatch, name)
     Search(families[family]).replay(defence.story, found.value.choices)
 
 
+@pytest.mark.explore
 def test_no_order_of_notices_erases_an_epoch_that_its_owner_keeps(families):
     assert notices.search()
 

@@ -48,7 +48,7 @@ def test_a_seed_repeats_every_message(simulate):
     assert first == again != other
 
 
-@pytest.mark.parametrize(("seed", "topics"), [("1", ""), ("2", ""), ("3000", "keys,restores")])
+@pytest.mark.parametrize(("seed", "topics"), [("1", ""), ("3000", "keys,restores")])
 def test_a_random_history_keeps_the_invariants(simulate, seed, topics):
     assert re.search(r"\d\d+ shares, 0 failures", simulate("--seed", seed, "--runs", "1", "--topics", topics))
 

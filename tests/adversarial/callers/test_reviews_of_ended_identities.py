@@ -42,6 +42,7 @@ def folder(tmp_path):
     return job
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("role", ["grantee", "member", "former member", "workload", "reviewer"])
 async def test_a_revoked_identity_gets_no_share_of_a_held_result(owners, monkeypatch, role):
     """The receipts are of a quorum here, so they stand for a real run from before the revocation."""

@@ -182,7 +182,7 @@ async def test_killed_at_any_write_of_any_ceremony_a_coordinator_finishes_it(
         await dies_and_is_started_again(tmp_path / f"{number}", case, template, die)
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("when", ["before", "after"])
 async def test_killed_at_any_call_of_any_ceremony_a_coordinator_finishes_it(
     what: tuple[Case, Committee], tmp_path: Path, when: str

@@ -54,6 +54,7 @@ def cut_power(committee, monkeypatch):
     return cut
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("step", ["propose", "share", "deliver"])
 def test_a_signed_answer_is_never_lost(committee, cut_power, step):
     make = getattr(Make.rotate(committee, "key-1"), step)()

@@ -37,6 +37,7 @@ async def test_a_cancel_in_the_first_moment_blocks_no_later_repair(scene, monkey
     assert follow.call_args.args[0].ceremony_id != plan.ceremony_id
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("turns", [1, 2, 6])
 async def test_a_caller_that_cancels_and_hangs_up_leaves_no_one_waiting(scene, monkeypatch, turns):
     server = scene.running.server

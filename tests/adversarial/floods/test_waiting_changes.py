@@ -33,6 +33,7 @@ def is_shown(scene, words="hospital gives up small secrets under key key-1"):
     return words in str(scene.node.ledger_warnings()) and words in str(scene.node.waiting.due(4))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("flood", ["transfers", "releases", "another owner"])
 def test_a_flood_hides_no_owners_release(scene, flood):

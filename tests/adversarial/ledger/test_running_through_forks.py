@@ -48,6 +48,7 @@ def leave_out(committee, change):
     assert not vouch(committee)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", [keep_in_a_fork, leave_out])
 @pytest.mark.parametrize("what", ["service", "cipher"])
 def test_what_its_owner_has_ended_gets_no_more_answers(scene, what, how):

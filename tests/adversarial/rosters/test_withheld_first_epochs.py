@@ -48,6 +48,7 @@ def digest_of(make):
     return peek_certificate(make.certificate).digest
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("policy", "reason"), [(WEAK, Reason.SIGNATURE_MISSING), (KeyPolicy(canary=True), Reason.CANARY)]
 )

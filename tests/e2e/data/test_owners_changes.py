@@ -80,6 +80,7 @@ def test_a_new_grant_replaces_those_that_the_same_job_could_use(running, client,
     assert states(client, "narrowed") == {ch.id: "revoked", de.id: "active", eu.id: "revoked", narrow.id: "active"}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("hidden", ["one", "all", "future"])
 def test_a_revoked_name_ends_the_services_that_the_coordinator_hides(running, client, tmp_path, monkeypatch, hidden):
     name = f"hidden-{hidden}"

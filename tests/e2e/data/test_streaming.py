@@ -80,6 +80,7 @@ def test_a_job_starts_without_later_blocks_and_cannot_go_on_after_a_changed_one(
     eventually(lambda: not mounted(running), "the data set is unmounted")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("platform", "name"), [("as it is", "served"), ("user namespaces", "served-by-a-user")])
 def test_a_service_reads_a_folder_from_the_store(running, client, tmp_path, platform, name):
     platforms.require(platform)

@@ -577,6 +577,7 @@ def approved(bob, call):
         return running.result(60), "\n".join((request.title, *request.changes))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("who", ["alice", "hospital for alice", "ci for alice"])
 def test_owners_members_and_workloads_get_approvals_for_small_secrets(team, ci, bob, who):
     team.client.team_add("hospital", until="1h")

@@ -73,6 +73,7 @@ def test_a_job_that_is_ended_keeps_log_and_output(running, job, end, outcome):
         assert (result.statement.outcome, result.log, result.files["half"]) == (outcome, b"begun\n", b"done")
 
 
+@pytest.mark.soak
 def test_a_job_continues_after_a_crash_and_on_another_worker_after_a_drain(running, job, tmp_path):
     with running.connect() as client:
         with idle(running), other_worker(running, tmp_path, "--drain", "0.2") as worker:

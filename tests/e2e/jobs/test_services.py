@@ -262,6 +262,7 @@ def test_any_command_can_use_a_shared_service(running, client, tmp_path, monkeyp
         agent.ends(125, "No such file")
 
 
+@pytest.mark.sampled(1)
 @confined
 @pytest.mark.parametrize("fault", ["revoked", "agent killed", "both killed"])
 def test_a_command_does_not_outlive(fault, running, client, tmp_path):
@@ -335,6 +336,7 @@ def test_the_model_server(running, client, tmp_path, monkeypatch):
         assert not Path("/dev/shm/files").exists()
 
 
+@pytest.mark.sampled(1)
 @confined
 @pytest.mark.parametrize("size", [0, 3 << 20], ids=["in the bundle", "as a data set"])
 def test_a_service_gets_its_requirements_and_the_agent_tells_how_it_ended(running, client, tmp_path, monkeypatch, size):

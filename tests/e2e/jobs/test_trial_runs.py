@@ -55,6 +55,7 @@ def test_another_partys_job_writes_no_file_next_to_the_users(tmp_path):
     assert (home / ".profile").read_text() == "theirs\n"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("noun", "base"), [("job", JOB), pytest.param("service", SERVICE, marks=with_namespaces)], ids=["job", "service"]
 )

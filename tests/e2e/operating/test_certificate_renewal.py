@@ -23,6 +23,7 @@ def site(tmp_path):
         yield made
 
 
+@pytest.mark.soak
 def test_certificates_renew_and_ends_are_announced_without_a_restart(site):
     coordinator, custodian = site.cluster.coordinator, site.cluster.custodians["is-1"]
     alice = site.layout.root / "alice-cert.pem"

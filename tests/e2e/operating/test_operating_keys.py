@@ -197,6 +197,7 @@ def test_a_custodian_s_own_policy_stops_what_operators_ordered_and_is_named(runn
     assert running.client("key", "rotate", "k5")["epoch"] == 2
 
 
+@pytest.mark.soak
 def test_a_lost_custodian_is_replaced_under_its_id_and_a_job_outlives_another_rule(
     running: Operated, job: Path, tmp_path: Path
 ) -> None:

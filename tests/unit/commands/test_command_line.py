@@ -86,6 +86,7 @@ def test_a_replaced_command_is_not_listed_and_names_one_that_exists(program):
             assert not commands[new].hidden
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "offered"),

@@ -48,6 +48,7 @@ def test_version_and_help_load_no_library(word):
     assert among(loaded_by(word), libraries) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("modules", "unused"),

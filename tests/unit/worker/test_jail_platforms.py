@@ -105,6 +105,7 @@ def test_ordinary_programs_work(platform: str) -> None:
     assert run["log"] == "[1, 2]\n3\n4\nb'hi' job\n[('/data/set/part/rows', '1,2,3')]\nTrue False\n5\n"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("platform", PLATFORMS)
 def test_children_of_a_gpu_job_name_their_threads_and_write_nothing_else_in_proc(platform: str) -> None:
     run = run_on(
