@@ -66,13 +66,13 @@ test-programs: $(STAMP)
 
 # One part's failure does not hide the results of the others.
 test-release:
-	$(MAKE) --keep-going $(RELEASE_PARTS)
+	$(MAKE) --keep-going $(RELEASE_PARTS) TEST_OPTIONS='--strict-skips $(TEST_OPTIONS)'
 
 # The real Kubernetes, Helm, Prometheus and object stores, in a network namespace with no way out.
 .PHONY: test-interop
 test-interop: $(STAMP)
 	scripts/interop_programs.sh
-	scripts/offline.sh $(BIN)/python -m pytest -n 2 --dist loadfile tests/interop
+	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) -n 2 --dist loadfile tests/interop
 
 # The part of `make test` that has one module at a time.
 .PHONY: test-fast
@@ -108,15 +108,17 @@ fuzz: $(STAMP)
 
 # Every bit of genuine evidence, one at a time; CI takes 2 000 of each type.
 flips: $(STAMP)
-	KEYQUORUM_EVERY_BIT=1 $(BIN)/python -m pytest -n 2 tests/adversarial/evidence/test_bit_flips.py
+	KEYQUORUM_EVERY_BIT=1 $(PYTEST) --all-cases -n 2 tests/adversarial/evidence/test_bit_flips.py
 
 # The tests that take minutes, and all cases of sampled ones: a kill at every write, a lie at every call, mixed releases.
 soak: test-programs
 	$(PYTEST) $(IN_PARALLEL) --tier soak
+	scripts/interop_programs.sh
+	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) --tier soak tests/interop
 
 # 1,000 days of a cluster: restarts, renewals, and the loss of a custodian, the coordinator and an HSM.
 years: test-programs
-	KEYQUORUM_EVENTS="$(EVENTS)" $(BIN)/python -m pytest -s --tier years tests/years
+	KEYQUORUM_EVENTS="$(EVENTS)" $(BIN)/python -m pytest $(TEST_OPTIONS) -s --tier years tests/years
 
 # Every order of messages in two ceremonies, a repair and a change of the roster, on the real custodian code; minutes.
 explore: $(STAMP)
@@ -170,7 +172,7 @@ images: $(STAMP)
 # Runs a job in a cluster of these images, and builds them again to compare the bytes. It needs root, and takes minutes.
 test-images: images
 	KEYQUORUM_IMAGE_OPTIONS="$(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)" \
-		$(BIN)/python -m pytest --tier images tests/deploy/test_images.py
+		$(BIN)/python -m pytest $(TEST_OPTIONS) --tier images tests/deploy/test_images.py
 
 clean:
 	rm -rf $(VENV) build dist bench-results
@@ -189,14 +191,14 @@ guest-demo: $(STAMP)
 
 guest-test: $(STAMP)
 	scripts/system_packages.sh qemu-system-x86_64:qemu-system-x86 socat:socat mksquashfs:squashfs-tools
-	$(BIN)/python -m pytest --tier guest tests/guest
+	$(BIN)/python -m pytest $(TEST_OPTIONS) --tier guest tests/guest
 
 # The units under systemd as process 1, the chart on a real kubelet, and the suite's jobs without namespaces
 # (docs/reference/platforms.md). It needs root.
 .PHONY: test-platform
 test-platform: test-interop
 	scripts/platform_files.sh $(if $(BASE),--base $(BASE))
-	scripts/offline.sh $(BIN)/python -m pytest tests/platform/test_systemd.py
-	scripts/offline.sh $(BIN)/python -m pytest tests/platform/test_kubelet.py
+	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) tests/platform/test_systemd.py
+	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) tests/platform/test_kubelet.py
 	bwrap --dev-bind / / --unshare-net --unshare-user --uid 65532 --disable-userns \
-		$(BIN)/python -m pytest -p no:cacheprovider $$(cat tests/platform/jobs.txt)
+		$(BIN)/python -m pytest -p no:cacheprovider --all-cases $$(cat tests/platform/jobs.txt)

@@ -25,11 +25,14 @@ EXPECTED_SKIPS = (
     # These depend on the kernel, and no package can provide them.
     "this kernel has no TCP_MD5SIG",
     "this process may not write to /sys",
+    # No registry has it.
+    "needs NVIDIA's installer",
 )
 
 
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=(*CI_TIERS, *PARTS), help="run only this tier; default: quick and slow")
+    parser.addoption("--all-cases", action="store_true", help="also run the cases that `sampled` leaves out")
     parser.addoption("--strict-skips", action="store_true", help="fail on a skip that tests/tiers.py does not expect")
 
 
@@ -101,6 +104,12 @@ def pytest_collection_modifyitems(config, items):
     tiers = tiers_of(items)
     chosen = {item for item in items if tiers[item] in wanted}
     chosen |= {item for item in items if tiers[item] in CI_TIERS and _part_with_all_cases(item) in wanted}
+    if config.getoption("all_cases"):
+        chosen |= {item for item in items if _marked_tier(item) in wanted}
+    # The quick tier reads only some files. No test may fall between the two tiers.
+    quick_files = {item.path for item in items if tiers[item] == "quick"} if tier == "slow" else ()
+    if hidden := [str(file) for file in quick_files if not has_quick_tests(file)]:
+        raise pytest.UsageError(f"`make test` would not find the quick tests in {hidden}. Mark them with `quick`.")
     config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
     items[:] = [item for item in items if item in chosen]
 

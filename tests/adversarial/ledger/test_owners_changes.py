@@ -144,7 +144,6 @@ def test_leaves_that_are_not_in_the_checkpoint_are_not_read(scene):
     assert scene.node.reader.read == log.size - 1
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["revoked", "narrowed", "data removed"])
 def test_a_reset_disk_reads_the_revocation_again(scene, tmp_path, end):

@@ -24,6 +24,7 @@ def test_the_clients_tests_pass_with_the_standard_library_of_windows(tmp_path):
         sys.executable,
         "-m",
         "pytest",
+        "--all-cases",
         "-q",
         "--tb=short",
         "-p",

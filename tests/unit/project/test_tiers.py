@@ -57,6 +57,7 @@ def names(reports):
     [
         ([], ["cases[0]", "cases[2]", "plain", "quick", "size", "slow"], []),
         (["--tier=quick"], ["cases[0]", "cases[2]", "plain", "quick", "size"], []),
+        (["--tier=quick", "--all-cases"], ["cases[0]", "cases[1]", "cases[2]", "plain", "quick", "size"], []),
         (["--tier=slow"], ["slow"], []),
         (["--tier=soak"], ["cases[0]", "cases[1]", "cases[2]", "long"], ["size"]),
         (["--tier=explore"], ["cases[3]"], []),
@@ -87,13 +88,18 @@ def test_an_unexpected_skip_fails_a_strict_run(run, pytester, source, is_expecte
     assert (run("--strict-skips").ret == pytest.ExitCode.OK) is is_expected
 
 
+def test_no_test_falls_between_the_tiers(run, pytester):
+    pytester.makepyfile(test_one="# @pytest.mark.slow\ndef test_it(): pass", test_two=SLOW_SAMPLE)
+    assert run("--tier=slow").ret == pytest.ExitCode.USAGE_ERROR
+
+
 def test_make_test_covers_each_promise_and_each_release():
     rows = re.findall(r"(?m)^\| G\d .*", (ROOT / "docs/reference/attacks.md").read_text())
     assert len(rows) == 9
     for row in rows:
         assert any(has_quick_tests(ROOT / "tests" / name) for name in re.findall(r"`(\S+\.py)`", row)), row
     for name in ("test_release_1.py", "test_releases_2_and_3.py"):
-        assert "mark.slow" not in (ROOT / "tests/integration/custodian" / name).read_text()
+        assert not re.search(r"mark\.(slow|soak|sampled)", (ROOT / "tests/integration/custodian" / name).read_text())
 
 
 def test_no_module_imports_a_test_module():
