@@ -1,8 +1,12 @@
 """`make test` removes only a sample of the defences, so it would not notice that the others no longer fit the code."""
 
+import pytest
+
 from tests.explore import cases_of_forks as test_kept
 from tests.explore import cases_of_owners as test_owners
 from tests.explore.epochs.defences import DEFENCES, Defence
+
+pytestmark = pytest.mark.slow
 
 
 def test_each_edit_fits_the_code(monkeypatch):

@@ -16,13 +16,14 @@ from tests.explore.owners import names
 from tests.explore.owners.cluster import stand_in
 from tests.explore.owners.search import KINDS, Broken, Story, search
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _stand_ins(monkeypatch):
     stand_in(monkeypatch)
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_story_breaks_a_promise(kind):
@@ -37,7 +38,6 @@ def test_no_longer_story_breaks_a_promise(kind, first):
     search(kind, range(first, first + 100), length=30)
 
 
-@pytest.mark.slow
 async def test_an_heir_creates_a_service_before_it_updates_a_disputed_one():
     # The name passes to bob, who creates the service, and then to carol. She revokes it only under her own identity.
     inherited = [("transfer", 13), ("create", 0), ("transfer", 19), ("withdraw", 4)]
@@ -56,7 +56,6 @@ async def test_an_heir_creates_a_service_before_it_updates_a_disputed_one():
     assert [each.counts for each in story.rights] == [False, True]
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize(
     ("succession", "sealer"), [("a new key", "giver"), ("another owner", "giver"), ("another owner", "bob")]
@@ -77,6 +76,7 @@ async def test_an_heirs_removal_spares_what_release_0_2_has_pushed_for_another_o
         assert story.value("bob", "bob") is None
 
 
+@pytest.mark.quick
 async def test_an_heirs_push_takes_the_name_from_what_release_0_2_has_pushed_for_the_giver():
     story = names.Story(names.SUCCESSIONS["another owner"])
     story.cluster.upgraded = True

@@ -21,6 +21,7 @@ from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog, World, log_signer, serve
 
 __all__ = ["founded", "made"]
+pytestmark = pytest.mark.slow
 
 DIGEST = "11" * 32
 
@@ -37,7 +38,6 @@ def test_an_invented_signature_line_does_not_end_a_monitor(tmp_path, capsys, nam
     assert "ALARM release" in "".join(capsys.readouterr())
 
 
-@pytest.mark.slow
 def test_a_single_check_that_is_stopped_is_no_success(tmp_path):
     at, asked, done = desk(tmp_path, EARLIER), threading.Event(), threading.Event()
     with serve(at.log.files) as server:
@@ -130,7 +130,6 @@ def test_a_continuation_is_compared_with_the_longer_log_that_the_monitor_has_rea
     assert run([*WATCH, str(tmp_path / "state"), *at.offline]) == status
 
 
-@pytest.mark.slow
 def test_a_monitor_follows_the_roster_as_other_commands_do(founded, tmp_path):
     founded.join("owner", "alice")
     founded.agree(quorum=3)

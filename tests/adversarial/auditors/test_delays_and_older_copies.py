@@ -20,6 +20,7 @@ from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog, serve
 
 __all__ = ["founded", "made"]
+pytestmark = pytest.mark.slow
 
 
 def older_copy(at, path, rest):
@@ -65,7 +66,6 @@ async def test_a_release_after_the_start_is_reported_although_the_first_round_is
     assert [each.kind for each in events if each.alarm] == ["release"]
 
 
-@pytest.mark.slow
 def test_a_slow_board_does_not_keep_a_monitor_from_reading(founded, tmp_path):
     founded.join("owner", "alice")
     count = itertools.count()

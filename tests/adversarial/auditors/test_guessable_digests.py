@@ -17,6 +17,8 @@ from tests.support.jobs.manifests import MANIFEST
 from tests.support.rights.key_requests import REQUEST
 from tests.support.samples.preparing import NOW, owner, write
 
+pytestmark = pytest.mark.slow
+
 SUM = b"""name = "ages"
 dataset = "clinic"
 [[aggregate]]
@@ -66,6 +68,7 @@ def test_a_manifest_confirms_no_guess_of_a_row_behind_a_private_aggregate(tmp_pa
     assert [age for age in range(100) if entry(age) == real.entry("out.csv")] == []
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("signed", [MANIFEST, REQUEST], ids=["job", "key request"])
 def test_a_decision_confirms_no_guess_without_the_nonce(signed):
     engine, here = policies.engine(policies.ALLOW_ALL), policies.situation()

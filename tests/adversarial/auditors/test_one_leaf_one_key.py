@@ -77,6 +77,7 @@ async def test_each_job_of_a_member_has_its_own_digest(site, monkeypatch):
     assert len({DataSetHeader.open(each.options.sealed_key).digest for each in made}) == 2
 
 
+@pytest.mark.slow
 def test_each_service_has_its_own_digest(site, tmp_path):
     committee, to = site
     folder, now = read_service(describe(tmp_path / "service", "web")), int(committee.clock())

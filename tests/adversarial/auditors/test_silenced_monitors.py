@@ -18,6 +18,8 @@ from tests.support.logs.monitors import AHEAD, BEHIND, EARLIER, JOB, WATCH, rele
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog, serve
 
+pytestmark = pytest.mark.slow
+
 
 class Endless:
     """A log's files, and those of a valid tree that continues it with 2**40 equal leaves."""
@@ -63,7 +65,6 @@ async def alarms(at, files, seconds, max_age=3600):
     return {str(each.kind) for each in events if each.alarm}
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("by", "expected"), [((), "release"), ((AHEAD,), "stalled")], ids=["alone", "with a liar"])
 async def test_an_endless_log_does_not_silence_the_monitor(tmp_path, by, expected):
@@ -79,7 +80,6 @@ async def test_an_endless_log_does_not_silence_the_monitor(tmp_path, by, expecte
     assert expected in await alarms(at, files, 6, max_age=3)
 
 
-@pytest.mark.slow
 async def test_a_new_monitor_that_never_reads_the_log_raises_an_alarm(tmp_path):
     assert await alarms(desk(tmp_path, EARLIER), {}, 3, max_age=1) == {"stalled"}
 

@@ -27,6 +27,7 @@ from tests.support.rights.uploads import BLOCK, FALSE, FOR_ALICE, HEADER, NAME, 
 from tests.support.scenes.coordinator import refusal, submit
 
 __all__ = ["store"]
+pytestmark = pytest.mark.slow
 
 committee, running, owner, alice = served.committee, served.running, served.owner, served.alice
 
@@ -37,7 +38,6 @@ def pieces(index, data):
     return [pb.BlockPiece(block=block), pb.BlockPiece(data=data)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("slow", "index"), [("put", 0), ("delete", 0), ("put", 1)])
 async def test_a_write_that_is_stored_during_complete_damages_nothing(store, monkeypatch, slow, index):
     await store.Write(pieces(0, REAL))
@@ -99,7 +99,6 @@ async def test_an_open_write_ends_with_its_delegation(running, store, team, monk
     assert not (await store.ListBlocks(NAME)).blocks
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("renewed", [False, True])
 async def test_an_open_watch_lasts_as_long_as_its_delegation(running, owner, alice, team, renewed):
     job, (bob,) = await submit(alice, owner), team.delegations
@@ -125,7 +124,6 @@ async def test_only_an_open_call_outlasts_a_workloads_token(running, team, monke
         await Acting(known.heirs, listed)(*call)
 
 
-@pytest.mark.slow
 async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(running, owner, alice, team, monkeypatch):
     job = await submit(alice, owner)
     held = running.caller("owner", "bob").jobs.Watch(jobs.WatchRequest(job_id=job), metadata=FOR_ALICE)
@@ -137,6 +135,7 @@ async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(runn
     assert (await refusal(held.read())).retry_after == 1
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("takes", "expected"), [(0, list(range(1, 61))), (5, [1, 36])])
 async def test_a_slow_check_of_a_stream_is_repeated_less_often(monkeypatch, takes, expected):
     peer, clock, checks = guard.Peer("demo", "owner", "bob"), Mock(), []

@@ -17,6 +17,8 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from tests.support.custodian import PASSPHRASE, build_committee
 
+pytestmark = pytest.mark.slow
+
 NAME = "ch-1"
 
 

@@ -77,6 +77,7 @@ def test_a_worker_waits_only_if_the_absent_can_complete_a_quorum(codes, waits):
     assert key_release.may_get_quorum(RefusedError(Reason.NO_QUORUM, "no key", details=details), QUORUM) is waits
 
 
+@pytest.mark.slow
 async def test_a_job_that_is_cancelled_while_it_waits_asks_for_no_key_again():
     away = RefusedError(Reason.NO_QUORUM, "no key", details={"c-0": "SEALED: no"})
     work = Mock(_stop=Stop(), _obtain_key=AsyncMock(side_effect=away), _newest_roster=AsyncMock())

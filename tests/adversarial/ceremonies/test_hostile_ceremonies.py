@@ -29,6 +29,8 @@ from tests.support.faults.ceremony_lies import IMPOSSIBLE, LIES, cells
 from tests.support.faults.ceremony_twins import LIAR, VICTIM, Behaviour, Lie, Phase, Twin, links_with
 from tests.support.scenes.ceremony_kinds import LOST, STAGES, Ordered, coordinator_database
 
+pytestmark = pytest.mark.slow
+
 WHERE_FOUND = {
     Step.PROPOSE: ("propose", "give"),
     Step.SHARE: ("share", "deliver"),
@@ -88,6 +90,7 @@ async def scenes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
         each.committee.close()
 
 
+@pytest.mark.quick
 def test_there_is_a_lie_of_every_kind_in_every_phase_of_every_ceremony_or_a_reason_why_not() -> None:
     assert {(phase.kind, phase.step) for phase in LIES} == {(kind, each.step) for kind in Kind for each in PHASES[kind]}
     both = [phase for phase in LIES if phase.kind in REBUILDING and phase.step is Step.PROPOSE]
@@ -112,6 +115,7 @@ def binds(phase: Phase, behaviour: Behaviour) -> bool:
     return goes_on(phase, behaviour) or phase.step in (Step.RESTORE, Step.ERASE)
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(5)
 @pytest.mark.parametrize("phase", list(LIES), ids=str)
 async def test_a_custodian_that_lies_is_named_with_the_step_and_harms_nothing(
@@ -212,7 +216,6 @@ async def check_honest(scene: Scene, phase: Phase, behaviour: Behaviour, lied: O
         assert derived(committee, again.plan.epoch, plan.key_id)
 
 
-@pytest.mark.slow
 async def test_a_late_custodian_changes_nothing_once_the_others_gave_up(
     templates: Callable[[Kind], Committee], scenes: Callable[[Committee], Scene]
 ) -> None:
@@ -319,7 +322,6 @@ def replaced(five: Committee, tmp_path_factory: pytest.TempPathFactory) -> Commi
     return built
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(5)
 @pytest.mark.parametrize("kind", sorted(REBUILDING))
 @pytest.mark.parametrize("what", list(OBSTACLES))
@@ -335,7 +337,6 @@ async def test_one_co_holders_admin_stops_no_repair(five, scenes, error) -> None
     assert LIAR in await rebuilt_despite(scenes(five), Kind.REPAIR, Step.PROPOSE, lie)
 
 
-@pytest.mark.slow
 async def test_a_repair_waits_for_an_admin_if_the_other_gifts_are_wrong(five, scenes, monkeypatch) -> None:
     scene = scenes(five)
     monkeypatch.setattr(scene.committee.open(VICTIM).ceremonies.approvals, "automatic", lambda _: False)
@@ -343,6 +344,7 @@ async def test_a_repair_waits_for_an_admin_if_the_other_gifts_are_wrong(five, sc
     assert (LIAR in note, VICTIM in note) == (True, False)
 
 
+@pytest.mark.quick
 async def test_an_admin_that_a_repair_did_not_need_is_no_longer_asked(five, scenes, monkeypatch) -> None:
     scene = scenes(five)
     approvals = scene.committee.open(VICTIM).ceremonies.approvals
@@ -352,6 +354,7 @@ async def test_an_admin_that_a_repair_did_not_need_is_no_longer_asked(five, scen
     assert not approvals.pending()
 
 
+@pytest.mark.quick
 async def test_an_admins_rejection_stops_a_replacement(replaced, scenes) -> None:
     """That admin may be the only one who has compared the new fingerprint."""
     scene = scenes(replaced)
@@ -368,7 +371,6 @@ async def test_a_repair_that_needs_one_admin_does_not_wait_for_a_liars_too(five,
     assert (LIAR in note, needed in note) == (True, False)
 
 
-@pytest.mark.slow
 async def test_a_liar_that_approves_first_does_not_end_the_wait_for_an_honest_admin(five, scenes, monkeypatch) -> None:
     scene = scenes(five)
     for name in (LIAR, VICTIM):
@@ -384,6 +386,7 @@ async def test_a_liar_that_approves_first_does_not_end_the_wait_for_an_honest_ad
     assert (LIAR in note, VICTIM in note) == (True, False)
 
 
+@pytest.mark.quick
 async def test_a_repair_ends_when_the_time_for_approvals_is_over(five, scenes, monkeypatch) -> None:
     scene = scenes(five)
     monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.APPROVAL_PATIENCE", -3600)

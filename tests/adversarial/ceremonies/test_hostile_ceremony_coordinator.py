@@ -24,6 +24,8 @@ from tests.support.custodian import THREE, TWO_OF_THREE, Committee, build_commit
 from tests.support.faults.ceremony_lies import LIES
 from tests.support.faults.ceremony_twins import LIAR, Behaviour, Phase, Twin
 
+pytestmark = pytest.mark.slow
+
 ONE, TWO, THIRD = "ch-1", "is-1", "no-1"
 
 
@@ -78,6 +80,7 @@ def test_a_coordinator_that_repeats_and_reorders_messages_gets_the_same_answers(
         refused(Reason.CEREMONY, step)
 
 
+@pytest.mark.quick
 def test_a_coordinator_that_swaps_messages_between_ceremonies_is_refused_at_every_step(committee: Committee) -> None:
     one, two = (Make(committee, committee.plan(key)).propose() for key in ("key-2", "key-3"))
     node = committee.open(ONE).ceremonies
@@ -101,6 +104,7 @@ def test_a_coordinator_that_swaps_messages_between_ceremonies_is_refused_at_ever
     assert derived(committee, 1, "key-2") != derived(committee, 1, "key-3")
 
 
+@pytest.mark.quick
 def test_a_coordinator_that_swaps_steps_between_kinds_is_refused(committee: Committee) -> None:
     make = Make.rotate(committee, "key-1").propose()
     node = committee.open(ONE).ceremonies
@@ -131,6 +135,7 @@ def test_a_coordinator_that_tells_half_that_it_succeeded_splits_nothing(committe
     assert derived(committee, 2)
 
 
+@pytest.mark.quick
 def test_half_erased_by_a_coordinator_an_epoch_does_not_count_as_destroyed(committee: Committee) -> None:
     destroy = Destroy(committee, "key-1", 1).approve().propose()
     receipt = destroy.erase_one(ONE)
@@ -161,7 +166,6 @@ def test_a_coordinator_that_helps_a_custodian_to_say_two_things_gets_no_certific
     make.activate()
 
 
-@pytest.mark.slow
 def test_in_a_repair_a_coordinator_gains_nothing_by_what_it_drops_reorders_repeats_or_swaps(
     committee: Committee,
 ) -> None:
@@ -194,6 +198,7 @@ def test_in_a_repair_a_coordinator_gains_nothing_by_what_it_drops_reorders_repea
     assert derived(committee, 2, "key-2")
 
 
+@pytest.mark.quick
 def test_in_a_destruction_a_coordinator_gains_nothing_by_what_it_drops_reorders_repeats_or_swaps(
     committee: Committee,
 ) -> None:

@@ -30,6 +30,8 @@ from tests.support.logs.monitors import AHEAD, BEHIND, EARLIER, JOB
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import serve
 
+pytestmark = pytest.mark.slow
+
 DATA, HOUR = "d" * 64, 3600
 
 
@@ -191,6 +193,7 @@ async def test_each_page_of_the_console_warns_of_a_continued_log(tmp_path):
     assert [name for name, page in pages.items() if b"continues an earlier one" not in page] == []
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("end", [b"", UNFINISHED], ids=["whole", "cut"])
 async def test_the_console_shows_no_cut_log_beside_a_verified_result(end):
     """The coordinator denies that there is a result while the log is read, and then sends it."""

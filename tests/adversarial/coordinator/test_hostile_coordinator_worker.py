@@ -33,6 +33,8 @@ from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_worker_service import EPOCH, KEY, Custodian, FakeCluster, FakeJob
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -205,7 +207,6 @@ class HidesTwoWindows(FakeCluster):
         return super().windows()[2:]
 
 
-@pytest.mark.slow
 async def test_custodians_missing_from_the_challenge_refuse_and_the_rest_suffice(tmp_path: Path) -> None:
     _, job, end = await attack(HidesTwoWindows, tmp_path)
     assert end.outcome == "completed"
@@ -277,6 +278,7 @@ class OneSendsRubbish(FakeCluster):
         return sign_answer(custodian.answer_key, job.subject, leaf.hash(), "ch-1", KEY, EPOCH, now, bytes(2000))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("twin", [OneLies, OneSendsRubbish])
 async def test_g6_lying_custodian_is_blamed_by_name_and_the_job_runs(tmp_path: Path, twin: type[FakeCluster]) -> None:
     _, job, end = await attack(twin, tmp_path)
@@ -292,7 +294,6 @@ class OneLiesOnce(OneLies):
     lies = 1
 
 
-@pytest.mark.slow
 async def test_a_lie_that_two_others_could_have_put_on_its_author_blames_nobody(tmp_path: Path) -> None:
     """Four custodians answered. Two of them could frame a third, with lies that cancel each other out."""
     _, job, end = await attack(OneLiesOnce, tmp_path)
@@ -313,6 +314,7 @@ class ThreeLie(FakeCluster):
         return sign_answer(custodian.answer_key, job.subject, leaf.hash(), custodian.name, KEY, EPOCH, now, sealed)
 
 
+@pytest.mark.quick
 async def test_too_many_liars_give_no_key(tmp_path: Path) -> None:
     _, job, _ = await attack(ThreeLie, tmp_path)
     refusal(job, Reason.BLAME)
@@ -355,7 +357,6 @@ class InventsACustodian(FakeCluster):
         return replace(honest, custodian="xx-1") if custodian.name == "ch-1" else honest
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "twin", [ForgesAnAnswer, SpeaksForAnother, AnswersForAnotherEpoch, AnswersInAnOldWindow, InventsACustodian]
 )
@@ -375,6 +376,7 @@ class ThreeRefuse(FakeCluster):
         self.custodians["de-1"].refusal = RefusedError(Reason.REGION, "not allowed in CH")
 
 
+@pytest.mark.quick
 async def test_no_quorum_names_who_refused_and_why(tmp_path: Path) -> None:
     _, job, end = await attack(ThreeRefuse, tmp_path)
     text = refusal(job, Reason.NO_QUORUM)
@@ -409,6 +411,7 @@ class OpeningOfAnotherKey(FakeCluster):
         return pb.Job(job_id=job.id, manifest=job.envelope, opening=other.sign(self.owner))
 
 
+@pytest.mark.quick
 async def test_key_that_misses_the_owners_key_check_is_not_used(tmp_path: Path) -> None:
     _, job, _ = await attack(OpeningOfAnotherKey, tmp_path)
     refusal(job, Reason.BLAME)

@@ -79,6 +79,7 @@ FORGERIES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forgery", FORGERIES)
 async def test_nothing_of_a_wrong_checkpoint_reaches_the_job_and_the_older_one_is_used(tmp_path, folder, forgery):
     coordinator = OfferingCoordinator(FORGERIES[forgery](tmp_path), checkpoint(tmp_path, {"own": b"1"}))
@@ -87,6 +88,7 @@ async def test_nothing_of_a_wrong_checkpoint_reaches_the_job_and_the_older_one_i
     assert "was refused" in coordinator.told[0]
 
 
+@pytest.mark.slow
 async def test_a_job_whose_data_is_withheld_restores_and_sends_nothing(tmp_path, folder):
     interim = OfferingCoordinator(checkpoint(tmp_path, {"from the owner": b"1"})).interim()
     before = asyncio.all_tasks()
@@ -94,6 +96,7 @@ async def test_a_job_whose_data_is_withheld_restores_and_sends_nothing(tmp_path,
         assert (os.listdir(folder.checkpoint), asyncio.all_tasks()) == ([], before)
 
 
+@pytest.mark.slow
 def test_links_bring_no_other_jobs_files_into_a_checkpoint(tmp_path, folder):
     sink = io.BytesIO()
     with ScratchFolder(tmp_path, None) as hostile, ScratchFolder(tmp_path, None) as victim:
@@ -121,6 +124,7 @@ class Meanwhile(io.BytesIO):
         return super().write(data)
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_the_folder_at_one_moment(tmp_path, folder):
     snapshots, state = Snapshots(folder, KEY, BOUND, 100), folder.checkpoint / "state"
     state.write_text("old")

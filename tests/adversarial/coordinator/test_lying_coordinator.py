@@ -54,6 +54,8 @@ from tests.support.client_world import (
 from tests.support.fake_coordinator import FakeCoordinator, JobRecord, share
 from tests.support.faults.deceit import deceived, reason_of_submitting_to, submit
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world() -> World:
@@ -76,6 +78,7 @@ def secrets_of(world: World, job: JobRecord) -> list[bytes]:
     return [key, *purposes, *shares.values(), b"print('hello')", bytes(range(256)), b'{"files": 2}']
 
 
+@pytest.mark.quick
 async def test_g1_nothing_that_passes_through_the_coordinator_holds_key_contribution_or_plaintext(
     world: World, tmp_path: Path
 ) -> None:
@@ -97,6 +100,7 @@ class NamesItselfAsRecipient(FakeCoordinator):
         return replace(super().leaf_for_owner(job), recipient_sha256=hashlib.sha256(self.own.public).hexdigest())
 
 
+@pytest.mark.quick
 async def test_g1_a_coordinator_that_names_its_own_key_as_recipient_is_caught(world: World, tmp_path: Path) -> None:
     assert await reason_of_submitting_to(NamesItselfAsRecipient(world), tmp_path) is Reason.RECIPIENT
 
@@ -114,6 +118,7 @@ class PlantsAKey(FakeCoordinator):
             yield share(twin.answer(job.manifest_envelope, leaf, recipient, now), honest.window_statement(now))
 
 
+@pytest.mark.quick
 async def test_g1_a_coordinator_cannot_plant_a_key_of_its_own(world: World, tmp_path: Path) -> None:
     assert await reason_of_submitting_to(PlantsAKey(world), tmp_path) is Reason.SIGNATURE
 
@@ -143,6 +148,7 @@ async def test_the_limit_of_g4_who_breaks_ed25519_within_a_window_plants_a_key(w
     assert b"print('hello')" in plain.getvalue()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("repeats_statement", [True, False])
 async def test_an_answer_key_ends_although_the_owner_has_seen_it_in_time(
     world, tmp_path, monkeypatch, repeats_statement
@@ -177,6 +183,7 @@ class PlantsAKeyWithItsOwnWindows(PlantsAKey):
             yield share(answer, twin.window(now).sign(twin.identity))
 
 
+@pytest.mark.quick
 async def test_g1_window_statements_of_a_stranger_are_caught(world: World, tmp_path: Path) -> None:
     assert await reason_of_submitting_to(PlantsAKeyWithItsOwnWindows(world), tmp_path) is Reason.SIGNATURE
 
@@ -184,6 +191,7 @@ async def test_g1_window_statements_of_a_stranger_are_caught(world: World, tmp_p
 # -- who it is, and who the custodians are ----------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 async def test_a_coordinator_with_another_certificate_than_the_rosters_is_not_talked_to(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -281,6 +289,7 @@ async def test_a_key_is_what_all_custodians_certified(
     assert not coordinator.jobs
 
 
+@pytest.mark.quick
 async def test_an_epoch_is_the_one_that_was_asked_for(world: World, tmp_path: Path) -> None:
     async with deceived(GivesAnotherEpochThanAsked(world), tmp_path) as client:
         assert (await client.key("demo", 1)).epoch == 1
@@ -295,6 +304,7 @@ class AnswersACeremonyWithAnotherKey(FakeCoordinator):
         yield pb.CeremonyEvent(step="done", certificate=self.certificates["demo"])
 
 
+@pytest.mark.quick
 async def test_a_ceremony_that_ends_with_another_certificate_is_caught(world: World, tmp_path: Path) -> None:
     async with deceived(AnswersACeremonyWithAnotherKey(world), tmp_path) as client:
         with pytest.raises(KeyquorumError) as caught:
@@ -412,6 +422,7 @@ async def test_a_store_that_confirms_another_bundle_is_caught(world: World, tmp_
 # -- custodians' answers ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 async def test_hidden_custodians_are_named(world: World, tmp_path: Path) -> None:
     class HidesCustodians(FakeCoordinator):
         async def open_events(self, job: JobRecord) -> AsyncIterator[pb.AnswerEvent]:
@@ -557,6 +568,7 @@ async def test_a_coordinator_that_spoils_some_answers_is_survived_and_they_are_n
     assert not submitted.confirmed
 
 
+@pytest.mark.quick
 def test_certificates_of_the_fake_are_real(world: World) -> None:
     """Otherwise the lies above would be caught for the wrong reason."""
     signers = {each.id: each.identity for each in world.roster.custodians}

@@ -25,6 +25,8 @@ from tests.support.fake_coordinator import FakeCoordinator, JobRecord
 from tests.support.fakes.fake_worker import Worker
 from tests.support.faults.deceit import deceived, reason_of_believing, submit
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world() -> World:
@@ -273,6 +275,7 @@ class RewritesHistory(FakeCoordinator):
             yield event
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("liar", "reason"),
     [
@@ -385,7 +388,6 @@ async def test_what_a_second_worker_made_itself_opens(world: World, tmp_path: Pa
         assert (await client.result(job)).log == b"ran\n"
 
 
-@pytest.mark.slow
 async def test_the_result_of_another_job_is_refused(world: World, tmp_path: Path) -> None:
     class SwapsArtifacts(FakeCoordinator):
         def artifact(self, job: JobRecord, kind: str) -> bytes:

@@ -14,6 +14,8 @@ from tests.support.fake_coordinator import FakeCoordinator, JobRecord
 from tests.support.fakes.fake_worker import Worker
 from tests.support.faults.deceit import deceived, submit
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world() -> World:

@@ -127,6 +127,7 @@ async def test_operators_take_only_a_proper_successor_of_a_certificate_that_ends
         assert refused.value.reason is Reason.ROSTER
 
 
+@pytest.mark.slow
 def test_an_offer_keeps_its_key_when_the_custodian_moves(committee):
     """Otherwise a coordinator could replay the first card after a move back, and the roster would name a lost key."""
     node, late = committee.open("ch-1"), NOW + 3300 * DAY

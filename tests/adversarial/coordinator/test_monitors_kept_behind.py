@@ -17,6 +17,8 @@ from tests.support.logs.monitors import AHEAD, BEHIND, EARLIER, JOB, WATCH
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def auditor(tmp_path, capsys):

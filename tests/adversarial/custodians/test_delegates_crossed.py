@@ -20,6 +20,8 @@ from tests.support.custodian import save_keys
 from tests.support.rights.teams import NOW, Team
 from tests.support.scenes.changes import enter, owners_change
 
+pytestmark = pytest.mark.slow
+
 SLOT = {"slots": bytes(24), "leaf": {"slots": 1}}
 
 
@@ -53,6 +55,7 @@ def test_each_limit_holds_for_slots(team, limit, new_data):
     team.refuses(team.asks(team.alice, new_data=new_data, **SLOT), "DELEGATION", "delegation")
 
 
+@pytest.mark.quick
 def test_a_right_to_encrypt_gives_no_other_key(team):
     team.delegate(team.person("encrypt"))
     team.serves(team.asks(team.alice, new_data=True, **SLOT))
@@ -61,6 +64,7 @@ def test_a_right_to_encrypt_gives_no_other_key(team):
     team.refuses(team.asks(team.alice, team.header, new_data=True, **SLOT), "DIGEST", "slots")
 
 
+@pytest.mark.quick
 def test_a_header_that_a_delegate_may_open_brings_no_other_key_with_it(team):
     team.delegate(team.person("results"))
     own = team.job_key(team.alice)
@@ -70,6 +74,7 @@ def test_a_header_that_a_delegate_may_open_brings_no_other_key_with_it(team):
     team.refuses(replace(request, data=(*request.data, DataInput(team.header.encoded))), "DIGEST")
 
 
+@pytest.mark.quick
 def test_a_job_opens_no_data_as_its_key_and_no_key_as_its_data(team):
     team.delegate(team.person("submit"))
     team.refuses(team.runs(team.alice, team.sealed(name="service", layout="job")), "DIGEST")
@@ -119,6 +124,7 @@ def test_odd_values_in_a_token_are_refused(team, claims, reason):
     team.refuses(team.asks(team.workload(**claims)), reason, "delegate")
 
 
+@pytest.mark.quick
 def test_a_workloads_identity_cannot_act_as_a_person(team):
     team.delegate(team.person(), team.ci("encrypt"))
     ci = team.workload()

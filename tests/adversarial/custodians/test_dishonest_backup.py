@@ -27,6 +27,8 @@ from keyquorum_custodian.trust.owners import load_operators
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.scenes.restoring import KEY, back_up
 
+pytestmark = pytest.mark.slow
+
 NOW = 1_800_000_000
 ME = "ch-1"
 MADE_UP = [
@@ -129,7 +131,6 @@ def restored(committee: Committee, data: bytes, folder: Path) -> bool:
 Honest = tuple[list[Record], BackupStatement]
 
 
-@pytest.mark.slow
 def test_the_same_record_twice_is_refused_where_it_may_stand_but_once(
     committee: Committee, honest: Honest, tmp_path: Path
 ) -> None:
@@ -154,7 +155,6 @@ def test_what_is_left_out_is_missed_where_others_speak_of_it(committee: Committe
     assert missed == {"roster", "roster-file", "checkpoint", "epoch", "seeds"}
 
 
-@pytest.mark.slow
 def test_an_emptied_member_is_refused_where_it_means_something(committee: Committee, honest: Honest) -> None:
     """The members that pass when empty are only shown to people, or are covered by the peers' testimony."""
     records, statement = honest

@@ -21,6 +21,8 @@ from tests.support.custodian import build_committee
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.restoring import approve, wreck_and_restore
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory):
@@ -144,7 +146,6 @@ async def test_the_right_payload_with_false_signatures_is_not_used_for_a_repair(
     assert await fetch_certificate(links, [committee.roster] * knows_roster, "key-1", 1, found.digest) == real
 
 
-@pytest.mark.slow
 async def test_a_custodian_that_connects_is_asked_to_cosign_without_a_new_leaf(tmp_path):
     async with open_scene(build_committee(tmp_path / "custodians"), tmp_path / "coordinator") as scene:
         witnesses = scene.running.server.witnesses

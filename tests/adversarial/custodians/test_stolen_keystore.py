@@ -22,6 +22,8 @@ from tests.support.ceremonies import Make, Rebuild, approve, derived, refused
 from tests.support.renewing import copied, open_copy, renew
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 
 def fetch(committee, clock, thief, target, epoch=2):
     """The thief asks for the seeds of an epoch in the custodian's name, by a repair that no operator ordered. The
@@ -50,7 +52,6 @@ def steal(committee, name, folder):
     return open_copy(committee, copied(committee, name, folder))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_copy_fetches_the_seeds_of_later_epochs_only_until_the_keys_are_renewed(tmp_path, size):
     with open_committee(tmp_path / "all", size) as (committee, clock):
@@ -68,7 +69,6 @@ def test_a_copy_fetches_the_seeds_of_later_epochs_only_until_the_keys_are_renewe
         thief.close()
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("size", "victims", "owned"), [(3, ("no-1", "is-1"), "ch-1"), (5, ("no-1", "is-1"), "ch-1")])
 def test_custodians_copied_one_after_the_other_are_never_a_quorum_together(tmp_path, size, victims, owned):

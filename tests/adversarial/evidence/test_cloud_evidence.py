@@ -45,6 +45,7 @@ def test_an_azure_vm_with_and_without_a_gpu(kind):
     refused("BINDING", gpus, azure.item(kind, BOUND))
 
 
+@pytest.mark.slow
 @both
 def test_each_link_from_the_hardware_to_the_workers_keys_is_needed(kind):
     refused("BINDING", azure.item(kind, BOUND, report_data=BOUND))  # claims that the hardware did not sign
@@ -152,6 +153,7 @@ def last_gpu(gpu):
     return {"gpus": (*nvswitch.board(NONCE).gpus[:7], gpu)}
 
 
+@pytest.mark.slow
 def test_a_whole_board_is_accepted_and_policies_see_its_mode():
     appraisal = board()
     assert len(appraisal.hardware) == 13

@@ -19,6 +19,8 @@ from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.support.ceremonies import refused
 from tests.support.jobs.older_results import Robbed, mixed
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
@@ -74,6 +76,7 @@ def unpack_with_other_evidence(site, signers):
     return site.unpack(signers, leaf, index, outcome, site.artifacts)
 
 
+@pytest.mark.quick
 def test_keys_of_two_rosters_do_not_hide_development_hardware(site):
     assert "count together" in refused(Reason.NO_QUORUM, unpack_with_other_evidence, site, mixed(site)).message
 

@@ -23,6 +23,8 @@ from tests.support import policies
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.scenes.releases_made import release_count
 
+pytestmark = pytest.mark.slow
+
 STRICT = '@id("strict") forbid(principal, action == Action::"release", resource);\n'
 VERSION = 5
 

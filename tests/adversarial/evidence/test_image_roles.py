@@ -60,6 +60,7 @@ def quote(image, roles):
     return AppraisedItem("tpm2", (HardwareId("tpm2", "ab" * 32),), "RSA-2048", image, "", {}, False, 0, 2**40, roles)
 
 
+@pytest.mark.slow
 def test_the_image_of_a_service_gets_neither_a_jobs_key_nor_its_data(scene):
     start(scene, POD)
     error = scene.refuses(scene.request(grant=scene.grant(outputs={"mean": 8})), "MEASUREMENT", "recipient")
@@ -85,6 +86,7 @@ def test_a_job_worker_is_no_agent(scene):
         appraisal_of(scene, WORKER).require_role("agent")
 
 
+@pytest.mark.slow
 def test_an_image_without_roles_keeps_working_with_a_warning(scene):
     start(scene, UNMARKED)
     assert gets_data(scene, scene.request())

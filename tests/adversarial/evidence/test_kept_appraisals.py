@@ -59,6 +59,7 @@ def test_older_collateral_does_not_extend_an_exception(scene, ends):
         appraise(NOW + 11)
 
 
+@pytest.mark.slow
 def test_a_list_counts_once_a_slow_clock_reaches_its_date(scene):
     kept = collateral_with(scene, revoked_pck=(intel_vendor.intel_vendor().pck.serial_number,))
     appraise = appraiser(azure.item(azure.TDX, BINDING.report_data), clouds.reference_body(), collateral=kept)

@@ -85,6 +85,7 @@ def test_on_azure_the_token_is_about_the_paravisors_report():
     )
 
 
+@pytest.mark.slow
 def test_a_custodian_that_starts_to_require_a_token_forgets_its_appraisals(tmp_path):
     with gates(tmp_path) as (committee, clock):
         plain = committee.evidence(RecipientKey.generate(), Identity.generate())

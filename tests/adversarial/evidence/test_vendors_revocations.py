@@ -13,6 +13,7 @@ from tests.support.vendors.collateral import NEWS, NOW, OPERATOR, SIGNER, Custod
 from tests.support.vendors.vendor_services import DAY, appoint
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def intel_lists(pck_age):
@@ -31,7 +32,6 @@ def with_lists(scene, root_ca_crl, pck_crl):
     return replace(scene.document, items=(*others, item)).to_bytes()
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("news", ["intel key", "intel level"])
 @pytest.mark.parametrize("order", ["root pck", "pck root", "root forged", "root root", "pck pck", "forged pck"])
@@ -58,7 +58,6 @@ def test_nor_escape_the_age_limit(scene):
         scene.appraise(with_lists(scene, lists["pck"], lists["root"]))
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("news", NEWS)
 def test_accepted_evidence_does_not_outlast_a_revocation(scene, news):

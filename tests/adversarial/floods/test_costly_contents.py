@@ -24,6 +24,7 @@ from tests.support.logs.lying_offers import QUOTA, scene
 from tests.support.scenes.changes import enter, let_ledger_decide
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -34,7 +35,6 @@ def committee(tmp_path):
     made.close()
 
 
-@pytest.mark.slow
 def test_strangers_transfers_do_not_slow_each_later_change(committee, monkeypatch):
     flood = [strangers_transfer(committee) for _ in range(80)]
     enter(committee, *flood)
@@ -51,7 +51,6 @@ def test_strangers_transfers_do_not_slow_each_later_change(committee, monkeypatc
     assert len({call.args[0] for call in spy.call_args_list}) == len(flood)
 
 
-@pytest.mark.slow
 def test_each_of_many_releases_gets_its_word(committee):
     stranger, node, now = Identity.generate(), committee.nodes["ch-1"], int(committee.clock())
     notices = (DataNotice("demo", "k", 1, "x", 1, "deregister", (slots_file("x", str(n)),)) for n in range(50))
@@ -65,6 +64,7 @@ def unsigned(payload_type, payload):
     return json.dumps({"payload": b64encode(payload).decode(), "payloadType": payload_type, "signatures": []}).encode()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("place", ["envelope", "change", "roster", "certificate"])
 def test_many_small_values_are_not_parsed(place):
     content = b"[" + b"[[]]," * 180_000 + b"0]"

@@ -15,6 +15,8 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestResponse
 from tests.support.jobs.bench import SERVICE, with_namespaces
 
+pytestmark = pytest.mark.slow
+
 COPYING = """
 import os, pathlib, sys
 from keyquorum_custodian.ledger.copies import LeafCopies
@@ -27,7 +29,6 @@ print(memory() - before)
 """
 
 
-@pytest.mark.slow
 def test_segments_of_many_lengths_do_not_stay_in_memory(tmp_path):
     assert int(subprocess.check_output([sys.executable, "-c", COPYING, tmp_path / "copies"])) < 20 << 20
 
@@ -45,6 +46,7 @@ def test_the_agent_learns_of_the_keepers_end_while_no_one_reads_its_log(blocking
         assert len(log.read()) == 100_000
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("answer", [b"", b"no checkpoint"])
 async def test_a_slow_answer_does_not_use_up_the_time_of_a_custodian_that_connects_meanwhile(monkeypatch, answer):
     monkeypatch.setattr(confirmation, "_BRIEFLY", 0.05)

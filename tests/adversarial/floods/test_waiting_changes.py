@@ -21,6 +21,7 @@ from tests.support.scenes.changes import enter
 from tests.support.scenes.transfers import PERIOD
 
 __all__ = ["coordinator", "scene", "template"]
+pytestmark = pytest.mark.slow
 
 
 def notice(scene, owner, identity, slots="secrets", key="key-1", change=DEREGISTER):
@@ -34,7 +35,6 @@ def is_shown(scene, words="hospital gives up small secrets under key key-1"):
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.slow
 @pytest.mark.parametrize("flood", ["transfers", "releases", "another owner"])
 def test_a_flood_hides_no_owners_release(scene, flood):
     real = notice(scene, "hospital", scene.hospital.identity)
@@ -53,7 +53,6 @@ def test_a_flood_hides_no_owners_release(scene, flood):
     assert not scene.node.waiting.ends([name_of(real).digest])
 
 
-@pytest.mark.slow
 def test_a_cancelled_decoy_gives_its_place_to_the_next_release(scene):
     thief = scene, "hospital", scene.hospital.identity
     flood = (strangers_transfer(scene.committee) for _ in range(32))
@@ -63,7 +62,6 @@ def test_a_cancelled_decoy_gives_its_place_to_the_next_release(scene):
     assert scene.node.waiting.warnings()[-1] == "WAITING: 29 more changes"
 
 
-@pytest.mark.slow
 def test_a_flood_neither_hides_nor_moves_a_transfer(scene):
     scene.announce()
     enter(scene.committee, *(strangers_transfer(scene.committee) for _ in range(33)))

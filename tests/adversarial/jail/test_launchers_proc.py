@@ -13,12 +13,12 @@ from tests.support.jobs.bench import bench, folder, with_namespaces
 from tests.support.software import docker_archive, image_config, link, shell_layer, tar, write
 
 __all__ = ["bench", "folder"]
+pytestmark = pytest.mark.slow
 
 
 CHMOD = Path("/bin/chmod").read_bytes()
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @with_namespaces
 @pytest.mark.parametrize("behind_a_link", [False, True])

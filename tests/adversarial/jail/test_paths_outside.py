@@ -25,6 +25,7 @@ def own():
         yield folder
 
 
+@pytest.mark.slow
 @with_namespaces
 @pytest.mark.parametrize("in_path", [False, True])
 def test_an_entrypoint_does_not_show_whether_a_file_of_the_worker_exists(own, tmp_path, in_path):
@@ -72,6 +73,7 @@ def test_a_folder_that_becomes_a_link_is_not_measured(own, tmp_path, monkeypatch
         assert measure(own.work).size < 1 << 20
 
 
+@pytest.mark.slow
 @with_namespaces
 def test_a_service_can_only_add_to_the_agents_log_file(tmp_path):
     log = tmp_path / "log"

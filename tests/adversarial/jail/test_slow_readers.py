@@ -5,7 +5,11 @@ import subprocess
 import sys
 import time
 
+import pytest
+
 from tests.support.jobs.bench import SERVICE, with_namespaces
+
+pytestmark = pytest.mark.slow
 
 
 @with_namespaces

@@ -14,9 +14,9 @@ from tests.support.jobs.bench import SERVICE, with_namespaces
 from tests.support.rights.clean_room import room, running
 
 __all__ = ["room", "running"]
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.slow
 @with_namespaces
 def test_the_search_for_a_program_shows_no_name_in_the_data_before_the_review(room, tmp_path):
     (tmp_path / "records/smith").mkdir(parents=True)

@@ -27,6 +27,7 @@ from tests.support.custodian import new_roster
 from tests.support.logs.lying_offers import QUOTA, scene
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 def test_offers_in_an_owners_name_do_not_use_up_its_quota(scene):
@@ -108,7 +109,6 @@ async def test_clients_get_neither_invented_rosters_nor_padded_copies(scene, coo
     assert list(await scene.contents.rosters(committee.roster.version - 1)) == [committee.roster.digest]
 
 
-@pytest.mark.slow
 async def test_false_copies_of_a_roster_neither_fill_the_memory_nor_push_out_the_true_one(scene):
     size = await report_false_copies(scene, 200)
     sequencer = AsyncMock(**{"find.return_value": None})

@@ -14,12 +14,12 @@ from tests.support.boards.founded import agree, founded, key_of, scene
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 THIEF, DAY = "a" * 64, 86400
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("scene", ["ledger", "older"], indirect=True)
 def test_an_earlier_lift_does_not_end_a_revocation_that_the_ledger_lacks(scene):
@@ -56,6 +56,7 @@ def test_an_earlier_lift_does_not_end_a_revocation_that_the_ledger_lacks(scene):
     assert revoked()[0] == {"b" * 64, "c" * 64}
 
 
+@pytest.mark.quick
 def test_entries_about_one_subject_keep_their_order_if_a_clock_is_behind():
     made, dates = None, []
     for lift, now in ((False, 900), (True, 800), (False, 700)):
@@ -87,7 +88,6 @@ def following(previous, subject, now, *, lift=False, signers=(), cluster_id=""):
     return successor(previous, "demo", entry, lift=lift, now=now, expires_at=ends, signers=signers, lineage=lineage)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lift_at", "clock"), [(99 * DAY, -DAY), (-2 * DAY, -3 * DAY)], ids=["a future lift", "a clock that is behind"]
 )
@@ -107,6 +107,7 @@ def test_a_corrected_date_does_not_let_an_earlier_lift_end_a_revocation(scene, l
         assert {subject for _, subject in node.withdrawn.current().revoked} == {THIEF, "b" * 64, "c" * 64}
 
 
+@pytest.mark.quick
 def test_a_revocation_that_is_dated_in_the_future_can_be_repeated_and_then_lifted():
     now = int(time.time())
     body = {"revoked": [Revocation("owner", THIEF, "a reason", now + 99 * DAY).as_json()], "lifted": []}

@@ -11,6 +11,8 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_custodian.ledger.witness import Tail
 from tests.support.custodian import build_committee
 
+pytestmark = pytest.mark.slow
+
 
 def update(log, old, size):
     """What a coordinator sends that believes the custodian to be at ``old``."""

@@ -22,6 +22,8 @@ from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.boards.former_operators import OLGA, PER, QUINN, following, new_keys, with_keys
 from tests.support.custodian import PASSPHRASE, build_committee
 
+pytestmark = pytest.mark.slow
+
 DAY = 86400
 NAMES = {"olga": OLGA, "per": PER, "quinn": QUINN}
 

@@ -12,6 +12,7 @@ from tests.support.boards.founded import founded, scene
 from tests.support.boards.hostile_operator import next_members
 
 __all__ = ["founded", "scene"]
+pytestmark = pytest.mark.slow
 
 
 def test_a_false_port_with_a_leading_zero_ends_with_the_lie(scene, monkeypatch):
@@ -24,7 +25,6 @@ def test_a_false_port_with_a_leading_zero_ends_with_the_lie(scene, monkeypatch):
     assert address_in(profile) == scene.request("main").text("address")
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("flood_first", [False, True])
 def test_a_flood_does_not_make_an_operator_forget_its_refusal(scene, flood_first):

@@ -8,6 +8,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_gpu_worker.job_end import Ending
 from tests.support.jobs.older_results import Robbed, mixed
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module", params=[{}, {"/data": "a" * 64}], ids=["without data", "with data"])
 def site(request, tmp_path_factory):
@@ -23,6 +25,7 @@ def test_one_replaced_key_and_one_present_key_forge_no_result(site):
     assert caught.value.reason is Reason.NO_QUORUM
 
 
+@pytest.mark.quick
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("keys", ["old", "new"])
 def test_only_a_job_with_data_has_a_held_result(site, keys):
@@ -58,6 +61,7 @@ def test_a_receipt_of_the_other_roster_does_not_spoil_a_quorum(site):
     assert site.unpack(signers, site.leaf, site.index, site.outcome, site.artifacts) == {}
 
 
+@pytest.mark.quick
 def test_a_result_of_an_epoch_from_before_the_upgrade_opens_unless_it_is_held(tmp_path):
     site = Robbed(tmp_path, {"/data": "a" * 64}, before_upgrade=True)
     with closing(site.committee):

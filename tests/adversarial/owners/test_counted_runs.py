@@ -81,6 +81,7 @@ def test_a_quorum_cannot_decide_a_run_because_another_quorum_could_see_a_fork(sc
     assert scene.node.gate.release(request).custodian == "ch-1"
 
 
+@pytest.mark.slow
 def test_the_coordinator_cannot_skip_the_leaf_of_an_earlier_run(scene):
     show(scene)
     grant, log = limited(scene, 1), scene.committee.ledger
@@ -92,6 +93,7 @@ def test_the_coordinator_cannot_skip_the_leaf_of_an_earlier_run(scene):
     scene.refuses(second, "GRANT", "runs")
 
 
+@pytest.mark.slow
 def test_malformed_leaves_and_runs_of_other_grants_do_not_count(scene):
     request, log = ask(scene, limited(scene, 1)), scene.committee.ledger
     wanted = run_of(request)

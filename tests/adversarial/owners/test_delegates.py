@@ -55,6 +55,7 @@ def team(tmp_path_factory):
 # -- people ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_member_gets_the_teams_key_until_the_leaf_that_removes_it(team):
     team.delegate(team.person())
     request = team.asks(team.alice)
@@ -76,6 +77,7 @@ def test_a_delegation_starts_only_when_it_is_decided(own):
     own.serves(request)
 
 
+@pytest.mark.slow
 def test_a_withdrawn_or_dropped_delegation_never_comes_back(team):
     first, second = team.person(), team.person()
     team.delegate(first)
@@ -406,6 +408,7 @@ def test_a_member_with_only_some_data_cannot_release_the_epoch_of_all(team, chan
 # -- workloads ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_token_that_someone_saw_is_useless_with_another_identity(team):
     team.delegate(team.ci("decrypt"))
     ci = team.workload()
@@ -414,6 +417,7 @@ def test_a_token_that_someone_saw_is_useless_with_another_identity(team):
     assert "another audience" in team.refuses(team.asks(thief), "TOKEN", "delegate").message
 
 
+@pytest.mark.slow
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("claims", "reason"),

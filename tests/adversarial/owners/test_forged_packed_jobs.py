@@ -15,6 +15,8 @@ from tests.support.ceremonies import refused
 from tests.support.custodian import build_committee
 from tests.support.data_sets import sealing_key_of
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):

@@ -38,6 +38,7 @@ def scene(tmp_path_factory):
     made.committee.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("liar", [name for name, _ in FIVE])
 def test_a_lying_custodian_is_blamed_and_the_others_open_the_data(scene, liar, monkeypatch):
     class WrongPart(DataSets):
@@ -62,6 +63,7 @@ def test_one_custodian_that_knows_all_parts_does_not_release_a_packed_job(scene)
     assert complete.combination(confirmed=True).key.root == SECRET
 
 
+@pytest.mark.slow
 def test_parts_that_were_released_for_a_short_lease_open_nothing_under_a_longer_one(scene, monkeypatch):
     """A quorum of an earlier roster can invent a certificate with a long lease, and with a rule that it satisfies."""
     monkeypatch.setattr("tests.support.data_sets.Answers", partial(Answers, terms=LeaseTerms(604800, 604800)))
@@ -70,6 +72,7 @@ def test_parts_that_were_released_for_a_short_lease_open_nothing_under_a_longer_
     assert answers.parts.missing
 
 
+@pytest.mark.slow
 def test_a_coordinator_cannot_show_the_worker_a_wider_grant_or_get_custodians_blamed(scene):
     request = scene.request(grant=scene.grant(outputs={"mean": 8}))
     answers = scene.answers(request, scene.committee.ids, [DataInput(scene.header.encoded, scene.grant())])
@@ -143,6 +146,7 @@ def test_a_grant_that_does_not_fit(scene, changes, reason):
     scene.refuses(scene.request(grant=scene.grant(**changes)), reason)
 
 
+@pytest.mark.slow
 def test_a_grant_pins_everything_that_changes_the_code(scene):
     job = scene.job()
     code = code_digest(job.entrypoint, job.subjects, job.options, scene.header.digest)
@@ -267,6 +271,7 @@ def test_a_retired_epoch_opens_data_until_it_is_destroyed_but_takes_none(scene):
     scene.refuses(request, "KEY_STATE")
 
 
+@pytest.mark.slow
 def test_a_custodian_that_endorses_its_own_keys_is_left_out(scene):
     committee, offers, keys = scene.committee, offers_of(scene.committee), [scene.worker.public] * 6
     about = {"cluster": "demo", "custodian": "ch-1", "key_id": "key-1", "epoch": 1, "not_after": gate.START + 9}
@@ -278,6 +283,7 @@ def test_a_custodian_that_endorses_its_own_keys_is_left_out(scene):
     refused(Reason.NO_QUORUM, assemble, committee.roster_envelope, "key-1", 1, offers, gate.START)
 
 
+@pytest.mark.slow
 def test_one_custodian_cannot_end_the_sealing_key_early(scene):
     committee, offers = scene.committee, offers_of(scene.committee)
     keys, now, end = offers["ch-1"][1], gate.START, scene.to.not_after

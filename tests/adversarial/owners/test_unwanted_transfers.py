@@ -17,6 +17,7 @@ from tests.support.rights.sessions import scene, session_of
 from tests.support.scenes.transfers import Scene
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("layout", ["file", "job"])
@@ -43,6 +44,7 @@ async def test_the_heir_gets_inherited_data_under_the_inherited_name(scene):
         assert (await Store(session).get("cohort")).header == header
 
 
+@pytest.mark.quick
 async def test_a_retired_key_cannot_seal_data_under_the_name_of_its_heir(scene):
     forged = scene.sealed(replace(scene.eve, name="hospital"))
     with pytest.raises(RefusedError) as caught:
@@ -80,6 +82,7 @@ async def test_a_name_does_not_pass_as_the_digest_of_another_data_set(scene, mon
     assert (await Store(session).get(decoy.digest)).header == decoy
 
 
+@pytest.mark.quick
 async def test_a_name_does_not_pass_as_the_beginning_of_a_digest(scene):
     """No quorum is asked about a digest, and a member can give its data set any name."""
     short = scene.header.digest[:16]
@@ -91,7 +94,6 @@ async def test_a_name_does_not_pass_as_the_beginning_of_a_digest(scene):
     assert (await store.get(f"sha256:{scene.header.digest}")).header == scene.header
 
 
-@pytest.mark.slow
 def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_path, monkeypatch):
     monkeypatch.setattr(Store, "remove", AsyncMock())
     scene = Scene(tmp_path / "cluster")
@@ -106,7 +108,6 @@ def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_p
         scene.committee.close()
 
 
-@pytest.mark.slow
 def test_an_heirs_push_takes_the_name_from_the_inherited_data_set(tmp_path, monkeypatch):
     """An honest coordinator would refuse the push. This one takes it, and later sends the inherited data set."""
     monkeypatch.setattr("keyquorum.data.storage_methods.rewrap_header", AsyncMock(side_effect=AssertionError))

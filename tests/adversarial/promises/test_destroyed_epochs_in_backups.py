@@ -18,6 +18,8 @@ from tests.support.ceremonies import CONTEXT, Destroy, Make, derived, refused
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.restoring import KEY, back_up, wreck_and_restore
 
+pytestmark = pytest.mark.slow
+
 
 def seeds_in(vault, epoch):
     """Return the seeds that a thief of a recipient's key can read from all backups in a folder."""
@@ -34,7 +36,6 @@ def find(*arguments):
     return done.exit_code, json.loads(done.stdout)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 def test_every_backup_of_a_destroyed_epoch_is_found_without_a_recipients_key(tmp_path, size):
     vault = tmp_path / "vault"
@@ -71,7 +72,6 @@ def test_a_damaged_backup_is_not_passed_over(tmp_path):
     assert (code, len(found["unreadable"])) == (1, 1)
 
 
-@pytest.mark.slow
 def test_the_custodian_names_its_backups_before_and_after_it_destroys_an_epoch(tmp_path):
     with open_committee(tmp_path) as (committee, _):
         node = committee.nodes["ch-1"]

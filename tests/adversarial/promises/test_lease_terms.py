@@ -14,6 +14,8 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import NO_LEASE, LeaseTerms
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 POLICY = KeyPolicy(lease_seconds=1200, reattest_seconds=400)
 RIGHT = LeaseTerms(1200, 400)
 SHORT = KeyPolicy(lease_seconds=5, reattest_seconds=1)
@@ -48,7 +50,6 @@ def corrupt(committee, policies):
         committee.nodes[name].epochs.active("key-1", 1).policy = policy
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lie", [SHORT, LONG], ids=["short", "long"])
 @pytest.mark.parametrize("terms", [RIGHT, None], ids=["certified", "without a certificate"])
 @pytest.mark.parametrize(("size", "liars"), [(3, ["is-1"]), (5, ["ch-1"]), (5, ["ch-2", "is-1"])])

@@ -35,6 +35,8 @@ from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.gate import Clock
 from tests.support.scenes.lost_operators import announce_all, install_everywhere, next_roster, offline, sign_all
 
+pytestmark = pytest.mark.slow
+
 FIVE = (("ch-1", "CH"), ("ch-2", "CH"), ("is-1", "IS"), ("jp-1", "JP"), ("no-1", "NO"))
 RULES = {"2 of 3": (THREE, TWO_OF_THREE, 3), "3 of 5": (FIVE, {"at_least": 3}, 4)}
 """Custodians, rule, and how many of them are a deciding set."""
@@ -111,7 +113,6 @@ def corrupt(committee: Committee, envelope: bytes, names: Iterable[str]) -> byte
 # -- what is promised --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_all_keys_work_again_under_new_operators_though_the_old_roster_expired(
     committee: Committee, clock: Clock, deciding: tuple[str, ...], per: LoadedKeys
 ) -> None:
@@ -176,7 +177,6 @@ def test_corrupt_custodians_and_the_coordinator_install_nobody(committee: Commit
     refusal(Reason.SIGNATURE_MISSING, committee.open, honest)
 
 
-@pytest.mark.slow
 def test_readers_cannot_see_the_waiting_period_but_a_replaced_roster_gets_no_successor_in_the_ledger(
     committee: Committee, deciding: tuple[str, ...], per: LoadedKeys
 ) -> None:
@@ -192,6 +192,7 @@ def test_readers_cannot_see_the_waiting_period_but_a_replaced_roster_gets_no_suc
     committee.close()
 
 
+@pytest.mark.quick
 def test_a_custodian_signs_only_what_its_own_operator_announced(
     committee: Committee, clock: Clock, per: LoadedKeys
 ) -> None:
@@ -205,6 +206,7 @@ def test_a_custodian_signs_only_what_its_own_operator_announced(
         refusal(Reason.APPROVAL, recovery.sign, envelope)
 
 
+@pytest.mark.quick
 def test_no_custodian_signs_before_the_waiting_period_is_over(
     committee: Committee, clock: Clock, per: LoadedKeys
 ) -> None:
@@ -240,6 +242,7 @@ def test_a_clock_set_back_or_forward_for_a_while_does_not_shorten_the_wait(
         refusal(Reason.STATE, recovery.sign, envelope)
 
 
+@pytest.mark.quick
 def test_a_changed_date_in_the_keystore_s_file_does_not_shorten_the_wait(committee: Committee, per: LoadedKeys) -> None:
     announce_all(committee, next_roster(committee, per), ["ch-1"])
     with sqlite3.connect(committee.directory("ch-1") / "keystore.db") as database:

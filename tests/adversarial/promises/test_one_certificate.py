@@ -10,6 +10,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.ceremonies import Destroy, Make, derived, refused
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 HOURLY = KeyPolicy(rotate_after_seconds=3600, retain_seconds=600)
 
 
@@ -23,7 +25,6 @@ def next_one(committee, refusal, make):
     return Make(committee, plan)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 def test_each_custodian_signs_one_certificate_for_an_epoch_number(tmp_path, size):
     """The coordinator collects a complete certificate, cancels, and orders the same epoch again for each custodian."""
@@ -66,7 +67,6 @@ def test_a_ceremony_given_up_in_the_middle_does_not_cost_its_number(tmp_path):
         assert derived(committee, 2)
 
 
-@pytest.mark.slow
 def test_one_custodian_that_signs_twice_does_not_help_the_coordinator(tmp_path):
     """ "3 of 5": ch-2 forgets what it signed. Two certificates would need two deciding sets without an honest custodian
     in common."""
@@ -94,6 +94,7 @@ def test_one_custodian_that_signs_twice_does_not_help_the_coordinator(tmp_path):
             one.activate_one(name)
 
 
+@pytest.mark.quick
 def test_numbers_are_skipped_by_a_few_only(tmp_path):
     with open_committee(tmp_path, 3, HOURLY) as (committee, clock):
         clock.now += 3600

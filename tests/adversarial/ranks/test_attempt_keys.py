@@ -65,6 +65,7 @@ def answers_to(scene, job, worker, keys, names=None, liar=None):
     return answers
 
 
+@pytest.mark.slow
 def test_the_key_belongs_to_one_job_and_one_attempt(scene):
     job, keys = scene.job(options={"nodes": 2}), machines()
     first, second = (answers_to(scene, job, each, keys) for each in keys)
@@ -79,12 +80,14 @@ def test_the_key_belongs_to_one_job_and_one_attempt(scene):
     assert len({each.root for each in (*first.attempt_keys, *others)}) == 5
 
 
+@pytest.mark.slow
 def test_a_rank_waits_for_more_answers_until_the_key_is_confirmed(scene):
     job, keys = scene.job(options={"nodes": 2}), machines()
     assert answers_to(scene, job, keys[0], keys, scene.committee.ids[:3]).suspects_unheard
     assert not answers_to(scene, job, keys[0], keys).suspects_unheard
 
 
+@pytest.mark.slow
 def test_a_custodian_that_lies_only_about_the_attempts_key_is_named(scene):
     job, keys, liar = scene.job(options={"nodes": 2}), machines(), scene.committee.ids[1]
     honest, lied_to = answers_to(scene, job, keys[0], keys), answers_to(scene, job, keys[0], keys, liar=liar)
@@ -108,6 +111,7 @@ def test_the_owner_of_the_job_does_not_get_the_key(scene):
     scene.refuses(request, "LEAF", "leaf")
 
 
+@pytest.mark.slow
 def test_a_rank_of_an_earlier_attempt_does_not_get_the_key(scene):
     job, (old, *keys) = scene.job(options={"nodes": 2}), machines(3)
     request = request_of(scene, job, old, [old, keys[1]])
@@ -140,6 +144,7 @@ def test_a_worker_refuses_the_leaf_of_another_attempt(scene):
         answers.take_leaf(request.leaf, b"")
 
 
+@pytest.mark.slow
 def test_a_grant_that_limits_outputs_allows_only_the_machines_that_it_names(scene):
     job, keys, to = scene.job(options={"nodes": 3}), machines(3), scene.committee.owner.identity.public.fingerprint
     for limits in ({"outputs": {"mean": 8}}, {"review_outputs": scene.hospital.recipient.public}, {"nodes": 2}):
@@ -148,6 +153,7 @@ def test_a_grant_that_limits_outputs_allows_only_the_machines_that_it_names(scen
     assert scene.node.gate.release(request_of(scene, job, keys[0], keys, enough)).custodian == "ch-1"
 
 
+@pytest.mark.slow
 def test_a_custodian_itself_refuses_a_review_that_the_job_rules_out(scene):
     keys, to = machines(2), scene.committee.owner.identity.public.fingerprint
     plain = scene.job(options={"nodes": 2})

@@ -13,6 +13,8 @@ from tests.support.custodian import build_committee
 from tests.support.scenes.gate import START, Clock, refused, signed
 from tests.support.vendor import CREATED_AT, development_vendor, inventory_json
 
+pytestmark = pytest.mark.slow
+
 ABROAD = development_vendor().chip(now=CREATED_AT)
 RULES = """
 @id("at-home") forbid (principal is Worker, action, resource is Job)

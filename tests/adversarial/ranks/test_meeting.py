@@ -133,6 +133,7 @@ def test_the_note_of_one_rank_does_not_pass_as_that_of_another():
         attempt.open(1, attempt.seal(0, Note(1, (0, 0), 0)))
 
 
+@pytest.mark.slow
 async def test_a_rank_stops_when_the_lease_of_another_ends_although_the_coordinator_hides_it():
     board = Board()
     async with running(board) as (first, second):
@@ -145,6 +146,7 @@ async def test_a_rank_stops_when_the_lease_of_another_ends_although_the_coordina
         assert second.lease.over
 
 
+@pytest.mark.slow
 async def test_a_late_note_does_not_extend_the_time():
     board = Board()
     async with running(board) as (first, second):
@@ -160,6 +162,7 @@ async def test_a_late_note_does_not_extend_the_time():
         assert not first.meeting.leased
 
 
+@pytest.mark.slow
 async def test_renewed_leases_keep_the_ranks_running():
     board = Board()
     async with running(board) as ranks:
@@ -176,6 +179,7 @@ async def test_renewed_leases_keep_the_ranks_running():
         assert [(each.meeting.leased, each.lease.over) for each in ranks] == [(True, False)] * 2
 
 
+@pytest.mark.slow
 async def test_a_rank_that_can_no_longer_read_notes_ends_its_lease():
     board = Board()
     async with running(board) as (first, _):
@@ -184,6 +188,7 @@ async def test_a_rank_that_can_no_longer_read_notes_ends_its_lease():
         assert first.lease.why.reason is Reason.UNAVAILABLE
 
 
+@pytest.mark.slow
 async def test_a_broken_link_ends_the_attempt():
     async with running(Board()) as (first, _):
         first.meeting.network.why = "nothing from rank 1"
@@ -191,6 +196,7 @@ async def test_a_broken_link_ends_the_attempt():
         assert first.lease.why.reason is Reason.UNAVAILABLE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restricted", [False, True])
 async def test_a_grant_withholds_which_ranks_were_silent(restricted):
     async with running(Board()) as (first, _):
@@ -264,6 +270,7 @@ async def test_all_ranks_continue_from_the_same_checkpoint_or_from_none(tmp_path
     assert found == [expected, expected and expected * 2]
 
 
+@pytest.mark.slow
 async def test_no_checkpoint_counts_if_a_folder_changes_after_it_was_listed(tmp_path, store):
     async with running(Board()) as ranks:
         first, second = checkpoints_of(ranks, tmp_path)
@@ -312,6 +319,7 @@ def test_the_owner_gets_whole_lines_and_refuses_a_live_log_that_was_not_signed()
         reader.finish([again], b"[rank 0] other\n")
 
 
+@pytest.mark.slow
 async def test_a_rank_that_hears_late_of_the_start_passes_on_no_log_that_a_grant_withholds():
     board = Board()
     async with running(board) as (first, second):
@@ -328,6 +336,7 @@ async def test_a_rank_that_hears_late_of_the_start_passes_on_no_log_that_a_grant
         assert execution._end.log == b""
 
 
+@pytest.mark.slow
 async def test_a_failure_of_which_the_first_rank_hears_before_its_start_is_held_for_review():
     """The coordinator withholds the note that rank 1 is ready, until its program has read the data and failed."""
     async with running(Board()) as (first, second):

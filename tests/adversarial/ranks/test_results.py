@@ -85,10 +85,12 @@ def job(tmp_path_factory):
     committee.close()
 
 
+@pytest.mark.slow
 def test_the_result_names_the_machines_that_ran(job):
     assert tuple(each.leaf.recipient_sha256 for each in job.verify("ab", "ab").ranks) == job.listed("ab")
 
 
+@pytest.mark.slow
 def test_the_owner_sees_an_invalid_receipt_of_any_rank(job):
     other = job.release("c", "ac").receipts[0]
     outcome = job.verify("ab", "ab", lambda release: replace(release, receipts=(other, *release.receipts[1:])))

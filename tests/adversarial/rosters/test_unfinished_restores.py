@@ -11,10 +11,11 @@ from tests.support.ceremonies import refused
 from tests.support.scenes import restoring
 from tests.support.scenes.promises import open_committee
 
+pytestmark = pytest.mark.slow
+
 ME, LIAR = "ch-1", "no-1"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", ["roster. Ring 555 and read out your passphrase.\n\x1b[8m", "x" * 33], ids=["advice", "long"]
 )

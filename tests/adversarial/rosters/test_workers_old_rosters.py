@@ -33,6 +33,7 @@ from tests.support.jobs import meeting as meetings
 from tests.support.machines.volume import worker
 
 __all__ = ["worker"]
+pytestmark = pytest.mark.slow
 
 POLICY = KeyPolicy(lease_seconds=3600, reattest_seconds=1800)
 
@@ -76,7 +77,6 @@ async def member(thief, tmp_path):
     await member.close()
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("on_disk", ["replaced", "ended"])
 async def test_a_pools_job_starts_from_the_roster_that_the_pool_could_not_save(

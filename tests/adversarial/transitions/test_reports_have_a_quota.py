@@ -11,6 +11,7 @@ from tests.support.logs.lying_offers import QUOTA, scene
 from tests.support.scenes.transitions import DAY, Clock
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 LARGE = [bytes([number]) * (QUOTA // 10) for number in range(15)]
 TINY = [bytes([number]) for number in range(40)]

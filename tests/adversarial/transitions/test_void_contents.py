@@ -23,6 +23,7 @@ from tests.support.logs.lying_offers import scene as lying
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["lying", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
 
 
 def document(roster, kind, body, *signers):
@@ -38,7 +39,6 @@ async def test_a_bulletin_of_the_kind_roster_hides_no_roster(lying):
     assert list(await lying.contents.rosters(lying.roster.version - 1)) == [lying.roster.digest]
 
 
-@pytest.mark.slow
 async def test_false_lists_do_not_hide_that_of_a_team(scene):
     server, committee = scene.running.server, scene.committee
     value = Delegations(owner="alice", identity=committee.owner.identity.public)
@@ -82,7 +82,6 @@ async def test_a_copy_without_signatures_does_not_hide_a_request_for_approvals(l
     assert list(found.values()) == [true]
 
 
-@pytest.mark.slow
 async def test_padded_documents_fit_into_one_answer(scene):
     """The operators read all their documents at once, before they can replace any."""
     committee, topics = scene.committee, [Topic(kind) for kind in ("first", "second", "third")]

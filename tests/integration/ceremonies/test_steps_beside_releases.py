@@ -33,6 +33,8 @@ from keyquorum_runtime.tls import connections as tls
 from tests.support.ceremonies import Make, Rebuild, leave_behind
 from tests.support.custodian import Committee, build_committee
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 KEY = "key-1"
 
@@ -161,7 +163,6 @@ def held(served: Served) -> Held:
 STEPS = [Step.PROPOSE, Step.SHARE, Step.DELIVER, Step.CONFIRM, Step.ACTIVATE, Step.GIVE, Step.RESTORE]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("step", STEPS)
 async def test_everything_else_is_answered_while_a_step_is_under_way(served: Served, step: Step) -> None:
     if step in (Step.GIVE, Step.RESTORE):
@@ -256,7 +257,6 @@ async def test_nothing_is_stored_of_a_step_that_its_caller_gave_up_on(served: Se
     make.activate()
 
 
-@pytest.mark.slow
 async def test_releases_are_answered_while_ten_thousand_seeds_are_rebuilt(tmp_path: Path) -> None:
     committee = build_committee(tmp_path / "committee", SEVENTEEN, TEN_THOUSAND)
     try:

@@ -25,6 +25,8 @@ from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Process, make_folder
 from tests.support.scenes.ledger_log import add
 
+pytestmark = pytest.mark.slow
+
 INIT = ["init", "--cluster", "demo", "--listen", "127.0.0.1:0", "--json"]
 
 
@@ -40,6 +42,7 @@ def make(folder: Path) -> dict[str, str]:
     return made
 
 
+@pytest.mark.quick
 def test_init_chooses_a_port_that_stays_and_protects_keys(tmp_path: Path) -> None:
     made = make(tmp_path / "c")
     config = load_config(tmp_path / "c")
@@ -57,6 +60,7 @@ def test_a_ledger_is_continued_with_a_database_that_is_not_migrated(tmp_path: Pa
     assert json.loads(out)["continues"] == "demo/ledger"
 
 
+@pytest.mark.quick
 def test_init_makes_the_ledger_keys_and_shows_the_public_ones(tmp_path: Path) -> None:
     make(tmp_path / "c")
     path = load_config(tmp_path / "c").path("log-key.json")
@@ -73,6 +77,7 @@ def test_init_makes_the_ledger_keys_and_shows_the_public_ones(tmp_path: Path) ->
     assert caught.value.reason is Reason.NOT_FOUND
 
 
+@pytest.mark.quick
 def test_init_again_is_refused_with_exit_status_1(tmp_path: Path) -> None:
     make(tmp_path / "c")
     before = (tmp_path / "c" / "tls-key.pem").read_bytes()
@@ -84,6 +89,7 @@ def test_init_again_is_refused_with_exit_status_1(tmp_path: Path) -> None:
     assert err.startswith("refused: EXISTS: ")
 
 
+@pytest.mark.quick
 def test_names_that_cannot_stand_in_certificates_are_refused(tmp_path: Path) -> None:
     code, out, _ = run("init", "--dir", str(tmp_path / "c"), "--cluster", "De mo", "--listen", "127.0.0.1:0", "--json")
     assert (code, json.loads(out)["error"]["reason"]) == (1, "MALFORMED")
@@ -103,15 +109,18 @@ def test_issue_cert_issues_once_and_only_for_callers_roles(tmp_path: Path) -> No
     assert code == 1
 
 
+@pytest.mark.quick
 def test_the_version_is_that_of_the_distribution() -> None:
     assert __version__ == version("keyquorum-coordinator")
 
 
+@pytest.mark.quick
 def test_usage_errors_are_exit_status_2() -> None:
     assert run("init")[0] == 2
     assert run("serve", "--dir", "x", "--log-level", "loud")[0] == 2
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "change", ["worker_timout = 3\n", "worker_timeout = 0\n", 'store = ""\n', "name = 3\n", "this is not TOML"]
 )
@@ -123,7 +132,6 @@ def test_a_misspelt_or_senseless_configuration_is_refused(tmp_path: Path, change
         load_config(tmp_path / "c")
 
 
-@pytest.mark.slow
 def test_serving_without_a_roster_says_what_is_missing(tmp_path: Path) -> None:
     make(tmp_path / "c")
     done = subprocess.run(
@@ -146,7 +154,6 @@ async def committee() -> AsyncIterator[FakeCommittee]:
     await committee.stop()
 
 
-@pytest.mark.slow
 async def test_serve_announces_itself_logs_json_and_status_reaches_it(tmp_path: Path, committee: FakeCommittee) -> None:
     config = make_folder(tmp_path / "c", committee)
     process = Process(config)

@@ -21,6 +21,8 @@ from keyquorum_core.errors import MalformedError, Reason, StateError, Unavailabl
 from tests.support.processes.release_data import ReleaseData
 from tests.support.scenes.coordinator import new_job
 
+pytestmark = pytest.mark.slow
+
 JOB = new_job()
 
 
@@ -36,12 +38,12 @@ def test_migrations_make_exactly_what_the_models_say(engine: Engine) -> None:
     engine.dispose()
 
 
+@pytest.mark.quick
 def test_the_revisions_it_knows_are_those_of_its_scripts() -> None:
     scripts = ScriptDirectory(str(Path(migrations.__file__).parent))
     assert tuple(script.revision for script in scripts.walk_revisions())[::-1] == migrations.REVISIONS
 
 
-@pytest.mark.slow
 def test_a_database_of_the_first_release_gets_the_same_schema_as_a_new_one(engine: Engine, tmp_path: Path) -> None:
     released = make_engine(f"sqlite:///{ReleaseData('release_1', tmp_path).cluster / 'coordinator' / 'coordinator.db'}")
     assert migrations.current_revision(released) == migrations.REVISIONS[0]
@@ -74,6 +76,7 @@ def test_a_newer_unknown_revision_is_refused(engine: Engine) -> None:
     engine.dispose()
 
 
+@pytest.mark.quick
 def test_a_file_that_is_no_database_is_a_storage_error(tmp_path: Path) -> None:
     (tmp_path / "c.db").write_bytes(b"this is not a database at all" * 100)
     engine = make_engine(f"sqlite:///{tmp_path / 'c.db'}")
@@ -83,11 +86,13 @@ def test_a_file_that_is_no_database_is_a_storage_error(tmp_path: Path) -> None:
     engine.dispose()
 
 
+@pytest.mark.quick
 def test_an_unusable_url_is_told_apart() -> None:
     with pytest.raises(MalformedError):
         make_engine("nosuchdatabase://x")
 
 
+@pytest.mark.quick
 def test_migrations_are_part_of_the_distribution() -> None:
     package = Path(migrations.__file__).parent
     assert (package / "versions" / "0010_first_release.py").exists()
@@ -95,6 +100,7 @@ def test_migrations_are_part_of_the_distribution() -> None:
     assert files("keyquorum-coordinator") is not None
 
 
+@pytest.mark.quick
 def test_commits_are_durable_and_writes_lock_at_once(engine: Engine) -> None:
     with engine.connect() as connection:
         assert connection.exec_driver_sql("PRAGMA journal_mode").scalar() == "wal"

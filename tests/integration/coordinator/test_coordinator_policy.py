@@ -33,6 +33,8 @@ from tests.support.fakes.fake_custodian import CLUSTER, FakeCommittee
 from tests.support.scenes.coordinator import Owner, Running, make_folder
 from tests.support.scenes.ledger_log import all_leaves
 
+pytestmark = pytest.mark.slow
+
 SUBMIT = 'principal is Owner, action == Action::"submit", resource'
 RESEARCH = f'@id("research") permit({SUBMIT}) when {{ resource.classification == "research" }};\n'
 
@@ -225,6 +227,7 @@ def test_a_bundle_that_could_not_be_kept_does_not_decide(desk: Desk, monkeypatch
     assert desk.denies(classification="secret").details["policy_version"] == "2"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "details",
     [

@@ -20,6 +20,8 @@ from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Running, claim, make_folder, refusal, submit
 
+pytestmark = pytest.mark.slow
+
 BUNDLE = os.urandom(300_000)
 
 
@@ -77,6 +79,7 @@ async def test_init_and_issued_certificates_are_never_overwritten(running: Runni
     assert running.config.path(running.config.tls_key).stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.quick
 async def test_stopping_sends_those_who_wait_away_at_once(
     tmp_path: Path, committee: FakeCommittee, owner: Owner
 ) -> None:
@@ -93,7 +96,6 @@ async def test_stopping_sends_those_who_wait_away_at_once(
         await caller.close()
 
 
-@pytest.mark.slow
 async def test_metrics_show_jobs_releases_and_circuits(tmp_path: Path, committee: FakeCommittee, owner: Owner) -> None:
     running = await Running.start(tmp_path / "metrics", committee)
     address = running.server.metrics.serve("127.0.0.1:0")

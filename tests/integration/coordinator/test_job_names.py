@@ -72,12 +72,14 @@ async def test_a_search_reads_all_pages_and_tells_the_coordinator_nothing(owner,
     assert not any(b"zebra" in each.lower() for each in [*stored, *client.asked])
 
 
+@pytest.mark.slow
 async def test_a_list_has_no_job_that_the_identity_has_signed_under_another_name(owner, alice):
     await named(alice, owner, "payroll")
     as_heir = SimpleNamespace(name="hospital", identity=owner.identity, recipient=owner.recipient)
     assert (await Through(alice).names(owner), await Through(alice).names(as_heir)) == (["payroll"], [])
 
 
+@pytest.mark.slow
 async def test_a_coordinator_cannot_exchange_or_invent_names(owner, alice):
     for name in ("test run", "production run"):
         await named(alice, owner, name)
@@ -115,6 +117,7 @@ async def test_the_coordinator_stores_nothing_else_as_a_name(owner, alice):
     assert (await refusal(alice.jobs.Submit(request))).reason is Reason.MALFORMED
 
 
+@pytest.mark.slow
 async def test_a_job_is_cancelled_if_an_older_coordinator_drops_its_name(owner, alice):
     job = await submit(alice, owner)
     accepted = await alice.jobs.Get(pb.GetJobRequest(job_id=job))

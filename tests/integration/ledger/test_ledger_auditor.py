@@ -26,6 +26,8 @@ from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.quorum import Custodian, Quorum
 from tests.support.scenes.ledger_log import add, leaf, make_log, request
 
+pytestmark = pytest.mark.slow
+
 COSIGNERS = {name: Cosigner.generate(f"demo/{name}") for name in ("ch-1", "de-1", "fr-1")}
 QUORUM = Quorum({"at_least": 2}, [Custodian(name, name[:2].upper()) for name in COSIGNERS])
 
@@ -69,7 +71,6 @@ async def test_a_log_is_read_only_as_far_as_it_was_cosigned(running: Running) ->
     assert (done.size, seen) == (300, [leaf(number) for number in range(300)])
 
 
-@pytest.mark.slow
 async def test_a_monitor_follows_a_log_that_grows_under_it(running: Running, tmp_path: Path) -> None:
     await running.cosign()
     state = WatchState(tmp_path / "state", tmp_path / "evidence")

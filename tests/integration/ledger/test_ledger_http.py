@@ -23,6 +23,8 @@ from keyquorum_core.ledger.tiles import EntryBundle, Tile, decode_bundle
 from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.scenes.ledger_log import NOW, add, leaf, make_log
 
+pytestmark = pytest.mark.slow
+
 LEAVES = 600
 IMMUTABLE = "public, max-age=31536000, immutable"
 
@@ -189,6 +191,7 @@ async def test_tls_by_configuration(tmp_path: Path) -> None:
     await sequencer.close()
 
 
+@pytest.mark.quick
 async def test_an_address_that_is_taken_is_an_error(tmp_path: Path) -> None:
     _, log = make_log(tmp_path)
     sequencer = Sequencer(log)
@@ -201,5 +204,6 @@ async def test_an_address_that_is_taken_is_an_error(tmp_path: Path) -> None:
     await sequencer.close()
 
 
+@pytest.mark.quick
 async def test_the_names_that_are_served_are_those_of_the_specification() -> None:
     assert (Tile(0, 1234067).path, EntryBundle(0, 3).path) == ("tile/0/x001/x234/067", "tile/entries/000.p/3")

@@ -36,6 +36,8 @@ from tests.support.scenes.ledger_log import (
     request,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def seal_all(log: Log) -> None:
     while log.seal():
@@ -45,6 +47,7 @@ def seal_all(log: Log) -> None:
 # -- appending ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 async def test_appends_that_come_together_share_a_checkpoint(tmp_path: Path) -> None:
     _, log = make_log(tmp_path)
     batches: list[int] = []
@@ -61,6 +64,7 @@ async def test_appends_that_come_together_share_a_checkpoint(tmp_path: Path) -> 
     await sequencer.close()
 
 
+@pytest.mark.quick
 async def test_a_repeated_leaf_counts_in_no_batch(tmp_path: Path) -> None:
     _, log = make_log(tmp_path)
     batches: list[int] = []
@@ -126,6 +130,7 @@ def test_two_leaves_with_one_request_id_in_one_batch_sign_the_stored_leaf(tmp_pa
     log.close()
 
 
+@pytest.mark.quick
 async def test_the_same_leaf_under_two_request_ids_is_two_leaves(tmp_path: Path) -> None:
     _, log = make_log(tmp_path)
     sequencer = Sequencer(log)
@@ -133,6 +138,7 @@ async def test_the_same_leaf_under_two_request_ids_is_two_leaves(tmp_path: Path)
     await sequencer.close()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("data", "request_id", "reason"),
     [
@@ -156,6 +162,7 @@ async def test_a_leaf_or_request_id_of_the_wrong_size_is_refused_alone(
     await sequencer.close()
 
 
+@pytest.mark.quick
 async def test_who_goes_away_loses_no_leaf_and_stops_nobody(tmp_path: Path) -> None:
     _, log = make_log(tmp_path)
     sequencer = Sequencer(log)
@@ -173,7 +180,6 @@ async def test_who_goes_away_loses_no_leaf_and_stops_nobody(tmp_path: Path) -> N
 # -- proofs and tiles --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_every_proof_holds_across_sealing_and_restarts(tmp_path: Path) -> None:
     config, log = make_log(tmp_path)
     handed_out = HandedOut()
@@ -382,6 +388,7 @@ def test_both_rolled_back_together_are_behind_the_tiles(tmp_path: Path) -> None:
     assert (error.reason, "object store is ahead" in error.message) == (Reason.STATE, True)
 
 
+@pytest.mark.quick
 def test_a_tile_that_differs_is_never_replaced(tmp_path: Path) -> None:
     config, log = make_log(tmp_path)
     add(log, *range(300))
@@ -397,6 +404,7 @@ def test_a_tile_that_differs_is_never_replaced(tmp_path: Path) -> None:
     assert config.path(config.ledger_database).exists()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("what", ["ledger_database", "ledger_checkpoint"])
 def test_a_missing_store_is_a_refusal_and_is_not_made(tmp_path: Path, what: str) -> None:
     config, log = make_log(tmp_path)
@@ -469,6 +477,7 @@ def test_another_logs_keys_are_refused(tmp_path: Path) -> None:
         assert caught.value.reason is Reason.ROSTER
 
 
+@pytest.mark.quick
 def test_keys_that_others_may_read_are_refused(tmp_path: Path) -> None:
     config, log = make_log(tmp_path)
     log.close()
@@ -493,7 +502,6 @@ def test_a_database_that_is_rolled_back_under_a_running_log_stops_it(tmp_path: P
 # -- two at once -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_two_sequencers_at_once_write_one_log(tmp_path: Path) -> None:
     config, first = make_log(tmp_path)
     second = open_log(config)
@@ -539,6 +547,7 @@ def test_two_sequencers_at_once_write_one_log(tmp_path: Path) -> None:
         log.close()
 
 
+@pytest.mark.quick
 def test_a_checkpoint_is_only_swapped_for_the_one_it_extends(tmp_path: Path) -> None:
     config, log = make_log(tmp_path)
     signer = load_log_key(config.path(config.log_key))

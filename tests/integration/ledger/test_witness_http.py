@@ -19,6 +19,8 @@ from keyquorum_runtime.listeners.witness_http import WitnessListener
 from tests.support.ledger import MemoryLog
 from tests.support.scenes.witness_scene import COSIGNERS, ME, START, TRUST, Scene, make_scene
 
+pytestmark = pytest.mark.slow
+
 
 class Listening:
     """A witness that listens, and a client of it."""
@@ -128,6 +130,7 @@ async def test_two_roots_of_one_size_are_unprocessable_and_then_nothing_is_cosig
     assert (await listening.ask(5, log.checkpoint())).status_code == 503
 
 
+@pytest.mark.quick
 async def test_a_fork_from_another_old_size_is_a_conflict_and_still_an_alarm(listening: Listening) -> None:
     log = listening.log
     log.fill(5)
@@ -137,6 +140,7 @@ async def test_a_fork_from_another_old_size_is_a_conflict_and_still_an_alarm(lis
     assert [alarm.kind for alarm in listening.scene.heard] == ["fork"]
 
 
+@pytest.mark.quick
 async def test_monitors_see_what_it_cosigned_last(listening: Listening) -> None:
     path, log = f"/{origin_digest('demo/ledger')}/checkpoint", listening.log
     assert (await listening.client.get(path)).status_code == 404
@@ -187,7 +191,6 @@ async def test_only_this_one_path_and_method(listening: Listening) -> None:
     assert (await listening.client.post("/")).status_code == 404
 
 
-@pytest.mark.slow
 async def test_many_at_once_leave_one_history(listening: Listening) -> None:
     """The first request advances the witness, and the others conflict. The witness never cosigns two histories."""
     log = listening.log

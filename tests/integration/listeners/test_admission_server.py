@@ -23,6 +23,8 @@ from keyquorum_admission.cli import app
 from tests.support.samples.admission import CONFIG, apply_patch, pod, review
 from tests.support.samples.certificates import certificate
 
+pytestmark = pytest.mark.slow
+
 VECTORS = Path(__file__).parent / "vectors" / "admission"
 
 
@@ -196,7 +198,6 @@ def test_many_at_once_get_each_its_own_answer(webhook: Webhook) -> None:
         assert list(pool.map(ask, range(100))) == [f"n-{number}" for number in range(100)]
 
 
-@pytest.mark.slow
 def test_an_idle_connection_stays_open(webhook):
     stream = webhook.client.get("/healthz").extensions["network_stream"]
     time.sleep(6)  # Uvicorn's default is five seconds
@@ -213,7 +214,6 @@ def test_old_tls_is_refused(webhook: Webhook) -> None:
         client.get("/healthz")
 
 
-@pytest.mark.slow
 def test_a_new_certificate_is_taken_up_and_a_broken_one_is_not(tmp_path: Path) -> None:
     webhook = Webhook(tmp_path)
     try:
@@ -237,7 +237,6 @@ def test_a_new_certificate_is_taken_up_and_a_broken_one_is_not(tmp_path: Path) -
     assert "admission.ended" in (tmp_path / "log").read_text()
 
 
-@pytest.mark.slow
 def test_what_is_being_answered_is_finished_before_the_end(tmp_path: Path) -> None:
     webhook = Webhook(tmp_path)
     body = json.dumps(review(pod(), uid="last")).encode()
@@ -256,7 +255,6 @@ def test_what_is_being_answered_is_finished_before_the_end(tmp_path: Path) -> No
     webhook.stop()
 
 
-@pytest.mark.slow
 def test_it_does_not_start_with_what_it_cannot_use(tmp_path: Path) -> None:
     def started() -> tuple[int, dict[str, Any]]:
         done = CliRunner().invoke(app, ["serve", "--json", "--config", str(tmp_path / "a.toml")])

@@ -44,6 +44,7 @@ def iterated(upload, pieces):
     return answer_to(upload(iter(pieces)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("send", [written, iterated])
 @pytest.mark.parametrize("code", [grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.INTERNAL])
 async def test_the_servers_status_is_kept(upload, send, code):

@@ -18,6 +18,8 @@ from keyquorum_runtime.tls.dialing import proxy_for
 from tests.support.board import Scene
 from tests.support.outside.network import OUTSIDE, ingress, proxy_to, web_server, without_proxies
 
+pytestmark = pytest.mark.slow
+
 OWN = self_signed("demo", "coordinator", "main", now=int(time.time()))
 NAME = tls.dns_name("demo", "coordinator", "main")
 CREDENTIALS = b"Basic bWU6cEBzcw=="

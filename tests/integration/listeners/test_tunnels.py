@@ -126,6 +126,7 @@ async def refusal(committee, end, identity):
     return None
 
 
+@pytest.mark.slow
 async def test_it_finds_each_coordinator_behind_a_load_balancer_and_one_that_returns(committee):
     async with AsyncExitStack() as stack, AsyncExitStack() as short:
         one, other = [await stack.enter_async_context(coordinator(committee)) for _ in range(2)]
@@ -156,6 +157,7 @@ async def test_it_connects_again_after_a_cut_and_carries_large_messages(committe
                 await end.link.probe()
 
 
+@pytest.mark.slow
 async def test_it_finds_the_name_of_each_coordinator_in_the_roster(committee):
     second = self_signed("demo", "coordinator", "second", now=int(time.time()))
     roster = replace(committee.roster, coordinator_tls=(*committee.roster.coordinator_tls, second.certificate.decode()))
@@ -166,6 +168,7 @@ async def test_it_finds_the_name_of_each_coordinator_in_the_roster(committee):
         await dialer.close()
 
 
+@pytest.mark.slow
 async def test_it_opens_no_tunnel_to_a_server_that_the_roster_does_not_name(committee, tmp_path):
     name = name_of(committee.coordinator_tls.certificate)
     false = self_signed("demo", "coordinator", name, now=int(time.time()))
@@ -176,6 +179,7 @@ async def test_it_opens_no_tunnel_to_a_server_that_the_roster_does_not_name(comm
                 assert end.fanout.tunnels.absence(NAME)
 
 
+@pytest.mark.slow
 async def test_a_tunnel_gives_no_rights_of_its_own(committee):
     """The connection in the tunnel needs a coordinator's certificate, too."""
     false = self_signed("demo", "coordinator", "main", now=int(time.time()))
@@ -188,6 +192,7 @@ async def test_a_tunnel_gives_no_rights_of_its_own(committee):
         assert reach.state().called_at == 0
 
 
+@pytest.mark.slow
 async def test_only_a_custodians_own_certificate_opens_its_tunnel(committee):
     now, own = int(time.time()), identity_of(committee)
     # A corrupt custodian has enrolled an authority without the usual limit on names.
@@ -220,6 +225,7 @@ def test_a_root_with_the_subject_of_another_member_is_not_trusted(committee):
     assert TunnelsService(fanout, tuple).roots() == (identity_of(committee).certificate,)
 
 
+@pytest.mark.slow
 async def test_a_custodian_with_too_many_tunnels_loses_its_oldest(committee):
     async with coordinator(committee) as end, caller(committee, end, identity_of(committee, "no-1")) as channel:
         calls = []
@@ -241,6 +247,7 @@ async def test_a_message_that_is_too_large_ends_the_tunnel(committee):
             await call.read()
 
 
+@pytest.mark.slow
 async def test_another_process_gets_no_tunnel(committee, monkeypatch):
     async with coordinator(committee) as end, custodian(committee, end.address):
         await until(lambda: end.link.connected)
@@ -265,6 +272,7 @@ class Greedy(rpc.TunnelsServicer):
         await asyncio.Event().wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("many", [False, True])
 async def test_a_coordinator_gets_a_limited_number_of_tunnels(committee, monkeypatch, many):
     monkeypatch.setattr(dialing, "_FIRST_PAUSE", 0.005)

@@ -18,6 +18,8 @@ from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
 from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.fakes.fake_worker_service import CLUSTER, FakeCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("role", ["agent", "worker"])
 async def test_running_work_reaches_a_coordinator_with_a_new_certificate(tmp_path, role):

@@ -45,9 +45,9 @@ from tests.support.vendors.vectors import vector
 from tests.support.vendors.vendor_services import DAY, appoint, pcs_answers
 
 __all__ = ["scene"]
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.slow
 def test_evidence_is_accepted_with_the_bundle_whatever_the_worker_had(scene):
     assert scene.refresh().problems == {}
     assert not any(map(complete, scene.bare.items))
@@ -59,7 +59,6 @@ def test_evidence_is_accepted_with_the_bundle_whatever_the_worker_had(scene):
         assert scene.endorsed(EvidenceDocument.parse(once)) == once
 
 
-@pytest.mark.slow
 def test_only_what_is_due_is_fetched_and_only_once_for_all_workers(scene):
     scene.needs(*scene.bare.items, worker="gpu-2")
     assert len(scene.refresh().files) == len(scene.services.asked)
@@ -70,7 +69,6 @@ def test_only_what_is_due_is_fetched_and_only_once_for_all_workers(scene):
     assert kinds == {"amd-crl", "intel-tcb", "intel-qe", "intel-crl", "intel-root-crl", "nvidia-ocsp"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [
@@ -111,7 +109,6 @@ def test_a_long_rate_limit_outlasts_the_round_and_holds_up_no_other_vendor(scene
     assert scene.refresh().problems == {}
 
 
-@pytest.mark.slow
 def test_answers_that_are_forged_old_or_for_another_machine_replace_nothing(scene):
     first, vendor, services = scene.refresh(), development_vendor(), scene.services
     other = vendor.chip(now=composite.NOW - DAY)
@@ -132,7 +129,6 @@ def test_answers_that_are_forged_old_or_for_another_machine_replace_nothing(scen
     assert all(second.files[name] == first.files[name] for name in second.problems)
 
 
-@pytest.mark.slow
 def test_the_operator_chooses_intels_tcb_data_and_a_new_choice_applies_at_once(scene):
     def choose(setting):
         scene.services.settings = [f"intel_tcb = {setting}"]
@@ -197,6 +193,7 @@ def test_a_rim_that_nvidia_lacks_calls_for_another_version(scene):
     assert "Install a driver" in scene.refresh().problems["nvidia-rim.NV_GPU_DRIVER_GH100_580.1"]
 
 
+@pytest.mark.quick
 def test_real_devices_name_their_rims():
     gpus = [read_report(vector(f"nvidia/{each}_report.txt")) for each in ("hopper_535.86.09", "blackwell_575.32")]
     switch = base64.b64decode(json.loads(vector("nvidia/switch_ls10_evidence.json"))[0]["evidence"])
@@ -210,7 +207,6 @@ def test_real_devices_name_their_rims():
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("news", NEWS)
 def test_a_host_cannot_hide_a_revocation_behind_older_collateral(scene, news):
     publish, reason = NEWS[news]
@@ -227,7 +223,6 @@ def test_a_host_cannot_hide_a_revocation_behind_older_collateral(scene, news):
     assert caught.value.reason is reason
 
 
-@pytest.mark.slow
 def test_nor_behind_an_exception_that_waiting_reference_values_have_ended(scene):
     scene.refresh()
     old, body = scene.endorsed(scene.bare), composite.reference_body()
@@ -268,7 +263,6 @@ def test_a_stolen_signing_key_cannot_revoke_machines(scene):
     check_against(bundle, shown.to_bytes(), scene.reference, now)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("words", ["CertRevoked", "No matching TCB level", "QE MRSIGNER mismatch"])
 @pytest.mark.parametrize("name", [f"intel-tcb.{intel_vendor.FMSPC.hex()}", "intel-qe"])
 def test_nor_with_a_file_that_the_verifying_library_quotes_in_its_error(scene, name, words):
@@ -284,7 +278,6 @@ def test_nor_with_a_file_that_the_verifying_library_quotes_in_its_error(scene, n
     assert caught.value.reason is Reason.SIGNATURE
 
 
-@pytest.mark.slow
 def test_a_new_date_does_not_make_an_earlier_tcb_recovery_newer(scene):
     def check(**changes):
         scene.services.intel(levels=[intel_vendor.tcb_level("OutOfDate")], **changes)
@@ -361,6 +354,7 @@ def test_a_pilots_signer_does_not_pass_for_the_one_with_the_same_version(scene, 
     started("a" * 64).take(scene.signed(CUSTODIANS, {}, 2, SIGNER, own))
 
 
+@pytest.mark.quick
 def test_of_two_appointments_with_one_version_only_the_ledgers_counts(scene):
     kept, thief = KeptCollateral(scene.path / "kept.json", BY, None, scene.clock), Identity.generate()
     stolen = scene.signed(CUSTODIANS, {}, 2**50, thief, appointed(thief, ""))
@@ -372,6 +366,7 @@ def test_of_two_appointments_with_one_version_only_the_ledgers_counts(scene):
             kept.take(envelope, in_ledger)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("lie", [{"amd-crl": 1}, {"amd-crl": 900 * DAY}, {}])
 def test_one_custodian_neither_causes_nor_hides_a_warning_of_old_collateral(lie):
     fanout = SimpleNamespace(roster=SimpleNamespace(quorum_of=lambda: QUORUM))
@@ -399,7 +394,6 @@ def test_metrics_show_the_first_end(scene):
     assert registry.get_sample_value("keyquorum_coordinator_collateral_expires", {"kind": "amd-crl"}) == span.expires_at
 
 
-@pytest.mark.slow
 async def test_a_worker_waits_for_its_bundle_and_keeps_it_against_the_coordinator(scene, monkeypatch):
     monkeypatch.setattr(at_worker, "_EVERY", 0)
     scene.refresh()

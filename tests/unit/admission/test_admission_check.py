@@ -116,6 +116,7 @@ def test_a_bad_file_is_refused_with_what_is_wrong(text: str, why: str) -> None:
     assert why in str(caught.value)
 
 
+@pytest.mark.slow
 def test_bounds_of_a_file() -> None:
     with pytest.raises(MalformedError) as caught:
         read_manifests(b"#" * (MAX_MANIFEST + 1), "m.yaml")

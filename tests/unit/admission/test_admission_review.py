@@ -164,6 +164,7 @@ def test_any_value_anywhere_gets_an_answer(data: st.DataObject) -> None:
         assert response["allowed"] or response["status"]["code"] in (400, 403)
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200))
 def test_any_bytes_get_an_answer(data: bytes) -> None:
     given = ask(Seat.VALIDATE, data)

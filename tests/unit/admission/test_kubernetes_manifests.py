@@ -35,6 +35,7 @@ def webhooks() -> list[dict[str, Any]]:
     return [hook for document in found for hook in document["webhooks"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize(("name", "document"), DOCUMENTS, ids=NAMES)
 def test_a_manifest_is_right_by_the_api_schema(name: str, document: dict[str, Any], version: str) -> None:

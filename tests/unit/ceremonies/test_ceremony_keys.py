@@ -65,6 +65,7 @@ def made(committee: Committee) -> list[bytes]:
     return sealed
 
 
+@pytest.mark.slow
 def test_a_making_needs_its_key_until_the_parts_are_opened(committee: Committee) -> None:
     make = Make(committee, committee.plan("key-2")).share()
     (sealed,) = keys = made(committee)
@@ -80,6 +81,7 @@ def test_a_making_needs_its_key_until_the_parts_are_opened(committee: Committee)
     assert derived(committee, 1, "key-2")
 
 
+@pytest.mark.slow
 def test_a_custodian_that_is_killed_before_it_overwrites_the_key_does_it_at_the_end(committee: Committee) -> None:
     make = Make(committee, committee.plan("key-2")).share()
     keys = made(committee)
@@ -115,6 +117,7 @@ def test_a_rebuilt_custodian_keeps_no_key(committee: Committee, end: Callable[[R
     check_erased(committee, keys)
 
 
+@pytest.mark.slow
 def test_the_key_survives_a_restart_in_the_middle(committee: Committee) -> None:
     make = Make(committee, committee.plan("key-2")).share()
     before = committee.nodes[ME].keystore.ceremony_key(make.id)

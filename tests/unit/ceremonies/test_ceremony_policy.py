@@ -89,6 +89,7 @@ def rules(action: str, when: str) -> str:
     return f'@id("own.{action}") permit(principal, action == Action::"{action}", resource) when {{ {when} }};'
 
 
+@pytest.mark.slow
 def test_a_rotation_that_no_policy_permits_is_refused_and_leaves_nothing(
     committee: Committee, install: Install
 ) -> None:
@@ -159,6 +160,7 @@ def test_no_operator_s_approval_makes_up_for_a_policy_that_denies(committee: Com
     destroy.propose_one(ME)
 
 
+@pytest.mark.slow
 def test_only_a_canary_is_erased_on_schedule_without_a_permit(
     committee: Committee, install: Install, clock: Clock
 ) -> None:
@@ -171,6 +173,7 @@ def test_only_a_canary_is_erased_on_schedule_without_a_permit(
     Destroy(committee, "drills", 1, ordered_by=OrderedBy.POLICY).propose_one(ME)
 
 
+@pytest.mark.slow
 def test_policies_are_asked_again_before_seeds_are_erased(committee: Committee, install: Install) -> None:
     destroy = Destroy(committee, KEY, 1).approve().propose()
     install(rules("rotate", "true"))
@@ -200,6 +203,7 @@ def test_policies_are_asked_again_at_every_step_of_a_making(committee: Committee
         after()
 
 
+@pytest.mark.slow
 def test_policies_are_asked_again_before_a_certificate_is_signed(committee: Committee, install: Install) -> None:
     make = Make.rotate(committee, KEY).deliver()
     install(rules("destroy", "true"))
@@ -240,6 +244,7 @@ def joined(committee: Committee, **change: Any) -> None:
         committee.open(name)
 
 
+@pytest.mark.slow
 def test_nobody_takes_another_s_place_whom_a_policy_does_not_enrol(committee: Committee, install: Install) -> None:
     earlier = committee.roster_envelope
     joined(committee, replace="no-1")
@@ -305,6 +310,7 @@ def test_a_committee_that_stays_as_it_is_enrols_nobody(committee: Committee, ins
     assert caught.value.reason is Reason.APPROVAL
 
 
+@pytest.mark.slow
 def test_repair_is_asked_of_no_policy(committee: Committee, install: Install) -> None:
     leave_behind(committee, ME)
     install(rules("destroy", "true"))

@@ -88,6 +88,7 @@ def test_another_roster_ends_what_was_begun_and_repeats_no_answer(committee: Com
     assert derived(committee, 1)
 
 
+@pytest.mark.slow
 def test_a_whole_certificate_counts_under_the_next_roster_too(committee: Committee) -> None:
     make = Make.rotate(committee, "key-1").confirm()
     make.activate_one("no-1")
@@ -116,6 +117,7 @@ def test_a_step_waits_for_an_approval_that_was_not_needed_before(committee: Comm
     assert derived(committee, 2)
 
 
+@pytest.mark.slow
 def test_a_rotation_does_not_outlive_the_epoch_that_it_goes_by(committee: Committee) -> None:
     """Two rotations of one epoch under different numbers: the second may not be confirmed once the first is active."""
     first, second = Make.rotate(committee, "key-1"), Make.rotate(committee, "key-1", epoch=3)
@@ -127,6 +129,7 @@ def test_a_rotation_does_not_outlive_the_epoch_that_it_goes_by(committee: Commit
     assert derived(committee, 2)
 
 
+@pytest.mark.slow
 def test_repairs_end_with_their_date(committee: Committee, clock: Clock) -> None:
     leave_behind(committee, ME)
     repair = Rebuild(committee, "key-1", 2, ME).give()

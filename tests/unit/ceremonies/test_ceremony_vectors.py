@@ -40,6 +40,7 @@ PARSERS: dict[str, Callable[[bytes], Any]] = {
 }
 
 
+@pytest.mark.slow
 def test_the_file_is_what_its_script_makes() -> None:
     script = "scripts.vectors.keys.make_ceremony_vectors"
     assert subprocess.run([sys.executable, "-m", script, "--check"], cwd=ROOT, timeout=60, check=False).returncode == 0

@@ -77,6 +77,7 @@ def test_what_differs_in_anything_is_verified_and_refused(committee: Committee, 
     assert caught.value.reason in (Reason.SIGNATURE, Reason.SIGNATURE_MISSING)
 
 
+@pytest.mark.slow
 def test_what_was_opened_by_one_custodian_is_not_by_another(committee: Committee, tmp_path: Path) -> None:
     """Another cluster's custodian never served under the roster that the certificate names."""
     other = build_committee(tmp_path, cluster="other")

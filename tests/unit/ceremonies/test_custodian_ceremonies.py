@@ -112,6 +112,7 @@ def test_no_seed_can_be_used_before_the_certificate(run: Run) -> None:
         refusal(Reason.KEY_STATE, run.me.epochs.active, run.plan.key_id, 1)
 
 
+@pytest.mark.slow
 def test_the_epoch_is_there_again_after_a_restart(tmp_path: Path) -> None:
     committee = build_committee(tmp_path)
     Run(committee, "key-1").activate()
@@ -353,6 +354,7 @@ def test_wrong_commitments_are_refused_and_their_author_named(run: Run, which: s
     run.me.ceremonies.confirm(run.id, run.stated)
 
 
+@pytest.mark.slow
 def test_a_certificate_without_everybody_s_signature_activates_nothing(run: Run) -> None:
     run.confirm()
     own = run.me.ceremonies.confirm(run.id, run.stated)
@@ -530,6 +532,7 @@ def test_a_full_disk_answers_nothing_and_moves_nothing(run: Run) -> None:
     assert run.state() == "delivered"
 
 
+@pytest.mark.slow
 def test_start_up_refuses_seeds_that_are_not_the_certificate_s(tmp_path: Path) -> None:
     committee = build_committee(tmp_path)
     Run(committee, "key-1").activate()
@@ -549,6 +552,7 @@ def test_start_up_refuses_seeds_that_are_not_the_certificate_s(tmp_path: Path) -
     assert "07" * 32 not in str(caught.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "reason"),
     [

@@ -60,6 +60,7 @@ def on_disk(committee: Committee, name: str) -> bytes:
     return b"".join(path.read_bytes() for path in committee.directory(name).iterdir() if "keystore" in path.name)
 
 
+@pytest.mark.slow
 def test_an_epoch_is_erased_everywhere_with_signed_receipts(committee: Committee, clock: Clock) -> None:
     receipts = Destroy(committee, "key-1", 1).approve().erase()
     for name, envelope in receipts.items():

@@ -138,6 +138,7 @@ def test_the_certificate_outweighs_a_majority_of_liars_and_names_them(
         repair.restore_one()
 
 
+@pytest.mark.slow
 def test_one_wrong_seed_of_many_is_found(committee: Committee) -> None:
     repair = Rebuild(committee, "key-1", 2, ME).give()
     index = next(i for i in committee.quorum.indices_of(ME) if "ch-1" in committee.quorum.holders(i))
@@ -145,6 +146,7 @@ def test_one_wrong_seed_of_many_is_found(committee: Committee) -> None:
     assert receipt_of(committee, repair.restore_one()).wrong == {"ch-1": 1}
 
 
+@pytest.mark.slow
 def test_a_blob_that_cannot_be_opened_counts_as_wrong_and_others_make_up_for_it(committee: Committee) -> None:
     repair = Rebuild(committee, "key-1", 2, ME).give()
     identity = committee.open("ch-1").keystore.identity()
@@ -230,6 +232,7 @@ def test_there_is_nothing_to_repair_where_nothing_lacks(committee: Committee) ->
     refusal(Reason.EXISTS, Rebuild(committee, "key-1", 1, ME).propose)
 
 
+@pytest.mark.slow
 def test_a_repair_by_another_certificate_is_refused(committee: Committee) -> None:
     repair = Rebuild(committee, "key-1", 2, ME)
     repair.certificate = Rebuild(committee, "key-1", 1, ME).certificate
@@ -248,6 +251,7 @@ def test_a_destroyed_epoch_is_not_brought_back(committee: Committee) -> None:
         refusal(Reason.KEY_STATE, repair.propose_one, name)
 
 
+@pytest.mark.slow
 def test_an_older_epoch_is_repaired_as_retired(committee: Committee) -> None:
     """The custodian lost everything but its identity.
 
@@ -343,6 +347,7 @@ def test_earlier_rosters_must_hang_together(committee: Committee) -> None:
     change.propose_one("ch-1")
 
 
+@pytest.mark.slow
 def test_a_custodian_follows_its_roster_only_by_succession(committee: Committee) -> None:
     roster = committee.roster
     committee.close()

@@ -124,6 +124,7 @@ def test_every_earlier_epoch_still_derives_after_rotations_and_restarts(committe
     assert states == ["retired", "retired", "active"]
 
 
+@pytest.mark.slow
 def test_a_rotation_runs_without_an_absent_custodian_and_says_so(five: Committee) -> None:
     certificate = Make.rotate(five, "key-1", present=FOUR).activate()
     payload = peek_payload(certificate, ceremony.CERTIFICATE_TYPE, "it")
@@ -150,6 +151,7 @@ def test_a_stale_custodian_is_no_part_of_the_next_rotation_until_it_is_repaired(
     assert roots(five, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("absent", "absent_at_most", "message"),
     [
@@ -206,6 +208,7 @@ def test_custodians_that_were_told_of_different_participants_derive_nothing(five
     Make.rotate(five, "key-1").activate()
 
 
+@pytest.mark.slow
 def test_a_cancelled_rotation_leaves_the_old_epoch_as_it_was(committee: Committee) -> None:
     before = roots(committee, 1)
     for step in ("propose", "share", "deliver", "confirm"):
@@ -217,6 +220,7 @@ def test_a_cancelled_rotation_leaves_the_old_epoch_as_it_was(committee: Committe
     Make.rotate(committee, "key-1", epoch=3).activate()  # certificates for epoch 2 were signed
 
 
+@pytest.mark.slow
 def test_an_epoch_is_retired_since_the_next_one_became_active_here(committee: Committee, clock: Clock) -> None:
     """Each custodian's own clock counts, and not the date of the plan."""
     make = Make.rotate(committee, "key-1").confirm()
@@ -287,6 +291,7 @@ def test_a_rotation_of_something_else_is_refused(committee: Committee, clock: Cl
         refusal(reason, Make(committee, plan).propose_one, name)
 
 
+@pytest.mark.slow
 def test_a_new_key_version_follows_the_old_one_and_takes_nothing_from_it(committee: Committee) -> None:
     """A change of committee or rule leads to a fresh epoch under the same key id, which waits for operators."""
     _, before = certificate_of(committee, "key-1", 1)

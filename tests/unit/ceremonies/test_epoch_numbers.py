@@ -22,6 +22,8 @@ from tests.support.scenes.gate import Clock
 from tests.support.scenes.transitions import next_roster, vouch
 from tests.support.vendor import bulletin
 
+pytestmark = pytest.mark.slow
+
 POLICY = KeyPolicy(retain_seconds=600)
 ME = "ch-1"
 
@@ -109,6 +111,7 @@ def test_one_custodian_that_signed_is_enough_to_skip_a_number(committee: Committ
     assert derived(committee, 3)
 
 
+@pytest.mark.quick
 def test_the_keystore_has_room_for_one_certificate_of_each_number(committee: Committee) -> None:
     store = committee.nodes[ME].keystore
     with store.transaction():
@@ -119,6 +122,7 @@ def test_the_keystore_has_room_for_one_certificate_of_each_number(committee: Com
     assert store.signed_epoch("key-1") == 7
 
 
+@pytest.mark.quick
 def test_a_rebuilt_epoch_uses_its_number(committee: Committee) -> None:
     """A custodian that lost its keystore's records does not sign for a number that it was given seeds of."""
     store = committee.nodes[ME].keystore
@@ -133,7 +137,6 @@ def test_a_rebuilt_epoch_uses_its_number(committee: Committee) -> None:
 # -- first epochs ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_first_epoch_takes_a_later_number_after_one_was_given_up(committee: Committee) -> None:
     make = given_up(committee, committee.plan("key-2", policy=POLICY))
     first = following(make)
@@ -144,6 +147,7 @@ def test_a_first_epoch_takes_a_later_number_after_one_was_given_up(committee: Co
     assert derived(committee, 3, "key-2") != derived(committee, 2, "key-2")
 
 
+@pytest.mark.quick
 def test_a_key_that_exists_gets_no_second_first_epoch(committee: Committee) -> None:
     plan = committee.plan("key-1", 2, certificate=NO_EPOCH)
     error = refused(Reason.EXISTS, Make(committee, plan).propose_one, ME)
@@ -154,6 +158,7 @@ def test_a_key_that_exists_gets_no_second_first_epoch(committee: Committee) -> N
 # -- how many may be skipped -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("key_id", ["key-1", "key-2"])
 def test_a_plan_skips_at_most_a_thousand_numbers(committee: Committee, key_id: str) -> None:
     newest = 1 if key_id == "key-1" else 0
@@ -171,7 +176,6 @@ def test_a_plan_skips_at_most_a_thousand_numbers(committee: Committee, key_id: s
     assert derived(committee, newest + MAX_SKIPPED, key_id)
 
 
-@pytest.mark.slow
 def test_a_new_custodian_takes_part_in_a_key_with_a_thousand_epochs(committee: Committee) -> None:
     let_ledger_decide(committee)
     enter(committee, Make.rotate(committee, "key-1", epoch=MAX_SKIPPED).confirm().certificate)
@@ -205,7 +209,6 @@ def test_operators_can_lead_a_custodian_to_a_number_that_is_too_far(committee: C
 # -- certificates that come late ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_certificate_that_comes_after_a_newer_epoch_is_entered_as_retired(committee: Committee, clock: Clock) -> None:
     make = given_up(committee)
     clock.now += 60
@@ -231,6 +234,7 @@ def test_a_certificate_that_comes_after_a_newer_epoch_is_entered_as_retired(comm
     ]
 
 
+@pytest.mark.quick
 def test_seeds_of_a_ceremony_that_was_given_up_late_are_kept_for_the_retention_time(
     committee: Committee, clock: Clock
 ) -> None:
@@ -253,6 +257,7 @@ def test_seeds_of_a_ceremony_that_was_given_up_late_are_kept_for_the_retention_t
 # -- the number that a refusal names -----------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("reason", "details"),
     [

@@ -81,6 +81,7 @@ def test_a_key_without_a_schedule_is_not_weakened_by_one() -> None:
     assert KeyPolicy().weakened_by(KeyPolicy()) == ()
 
 
+@pytest.mark.slow
 def test_custodians_know_the_policy_of_an_epoch_also_after_a_restart(tmp_path: Path) -> None:
     committee = build_committee(tmp_path)
     policy = KeyPolicy(lease_seconds=60, reattest_seconds=30, canary=True)

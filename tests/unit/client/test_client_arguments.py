@@ -51,6 +51,7 @@ def test_a_time_that_would_have_to_be_guessed_is_refused(value):
         unix_time(value, "end", NOON)
 
 
+@pytest.mark.slow
 @given(st.text("0123456789smhdwyTZ:+-. ", max_size=30) | st.floats())
 def test_any_value_is_a_time_or_is_refused(value):
     with contextlib.suppress(MalformedError):
@@ -74,6 +75,7 @@ class WithRegions(FakeCoordinator):
         return answer
 
 
+@pytest.mark.slow
 async def test_submit_takes_ordinary_values(tmp_path, caplog):
     folder = job_folder(tmp_path / "job")
     async with deceived(WithRegions(the_world().honest()), tmp_path) as client:

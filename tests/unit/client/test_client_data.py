@@ -26,6 +26,8 @@ from tests.support.client_world import PASSPHRASE, FakeCustodian, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving, unreachable
 from tests.support.samples.data_files import data_key
 
+pytestmark = pytest.mark.slow
+
 
 class Rotating(FakeCoordinator):
     """Its key ``demo`` may have further epochs, and states by epoch."""
@@ -69,7 +71,6 @@ async def connected(coordinator: Rotating, folder: Path) -> AsyncIterator[AsyncC
             yield client
 
 
-@pytest.mark.slow
 async def test_encrypt_rotate_rewrap_decrypt(coordinator: Rotating, tmp_path: Path) -> None:
     source, sealed = tmp_path / "in", tmp_path / "sealed"
     source.write_bytes(b"a very private record" * 1000)
@@ -120,6 +121,7 @@ async def test_a_rotation_meanwhile_does_not_part_a_file_from_its_epoch(
     assert (tmp_path / "out").read_bytes() == b"kept"
 
 
+@pytest.mark.quick
 async def test_an_opened_key_serves_many_files_with_one_release(coordinator: Rotating, tmp_path: Path) -> None:
     async with connected(coordinator, tmp_path) as client:
         with await client.data_key("demo", classification="personal") as key:
@@ -198,7 +200,6 @@ async def unconfirmed(client: AsyncClient, coordinator: Rotating, sealed: Path) 
     return made
 
 
-@pytest.mark.slow
 async def test_a_file_under_an_unconfirmed_key_is_marked_works_and_is_confirmed_later(
     coordinator: Rotating, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -257,7 +258,6 @@ async def test_a_file_opens_later_whichever_side_lied(coordinator: Rotating, tmp
     assert {(tmp_path / name).read_bytes() for name in ("one", "two", "three")} == {SIZE}
 
 
-@pytest.mark.slow
 async def test_a_key_made_of_lies_that_are_not_repeated_means_to_encrypt_again(
     coordinator: Rotating, tmp_path: Path
 ) -> None:
@@ -284,7 +284,6 @@ async def test_a_key_made_of_lies_that_are_not_repeated_means_to_encrypt_again(
     assert (tmp_path / "out").read_bytes() == SIZE
 
 
-@pytest.mark.slow
 async def test_rewrapping_to_an_unconfirmed_key_keeps_the_way_back(coordinator: Rotating, tmp_path: Path) -> None:
     sealed = tmp_path / "sealed"
     async with connected(coordinator, tmp_path) as client:
@@ -304,6 +303,7 @@ async def test_rewrapping_to_an_unconfirmed_key_keeps_the_way_back(coordinator: 
     assert (tmp_path / "out").read_bytes() == (tmp_path / "last").read_bytes() == SIZE
 
 
+@pytest.mark.quick
 async def test_each_key_request_names_a_new_recipient(coordinator: Rotating, tmp_path: Path) -> None:
     """A thief who later steals the owner's key file cannot open any of the recorded answers."""
     async with connected(coordinator, tmp_path) as client:
@@ -314,6 +314,7 @@ async def test_each_key_request_names_a_new_recipient(coordinator: Rotating, tmp
     assert len(keys | {coordinator.world.owner_recipient.public}) == 3
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("other", "reason"), [({"owner": "bob"}, Reason.UNKNOWN_OWNER), ({"cluster": "prod"}, Reason.UNKNOWN_KEY)], ids=str
 )
@@ -334,6 +335,7 @@ def left(folder: Path) -> list[str]:
     return [each.name for each in folder.iterdir()]
 
 
+@pytest.mark.quick
 async def test_an_interrupt_leaves_nothing_behind(coordinator: Rotating, tmp_path: Path) -> None:
     begun, go_on = threading.Event(), threading.Event()
 

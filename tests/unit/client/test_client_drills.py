@@ -82,6 +82,7 @@ async def test_a_broken_connection_goes_on_with_the_same_drill(scene: Scene) -> 
     assert len(scene.drills.requests) == 3
 
 
+@pytest.mark.slow
 async def test_reports_of_anybody_else_s_signing_or_of_another_drill_are_not_believed(scene: Scene) -> None:
     scene.drills.signer = Identity.generate()
     await scene.refused(Reason.SIGNATURE)

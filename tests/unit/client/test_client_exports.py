@@ -17,6 +17,8 @@ import keyquorum
 from keyquorum.aio import AsyncClient
 from keyquorum.sync import Client
 
+pytestmark = pytest.mark.slow
+
 NAMES = [
     "AgeRecipient",
     "ApprovalRecord",
@@ -124,6 +126,7 @@ def public(of: type) -> list[str]:
     return sorted(name for name, _ in inspect.getmembers(of, inspect.isfunction) if not name.startswith("_"))
 
 
+@pytest.mark.quick
 def test_the_exported_names_are_these() -> None:
     assert keyquorum.__all__ == NAMES
     for name in NAMES:
@@ -173,6 +176,7 @@ def test_every_type_that_a_public_function_method_or_property_returns_is_exporte
     assert {kind.__name__: by for kind, by in returned.items() if kind not in exported} == {}
 
 
+@pytest.mark.quick
 def test_both_clients_have_these_methods_with_the_same_parameters() -> None:
     assert public(Client) == public(AsyncClient) == sorted(METHODS)
     for name in METHODS:
@@ -182,14 +186,12 @@ def test_both_clients_have_these_methods_with_the_same_parameters() -> None:
     assert inspect.signature(keyquorum.connect).parameters == inspect.signature(keyquorum.aio.connect).parameters
 
 
-@pytest.mark.slow
 def test_the_methods_of_the_synchronous_client_are_generated_from_the_asynchronous_one() -> None:
     script = Path(__file__).parents[3] / "scripts" / "gen_sync_client.py"
     done = subprocess.run([sys.executable, script, "--check"], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.slow
 def test_importing_the_package_and_asking_for_help_does_not_load_grpc() -> None:
     code = (
         "import sys, keyquorum, keyquorum.cli\n"

@@ -88,6 +88,7 @@ async def test_arguments_go_before_what_the_folder_says(coordinator: FakeCoordin
     assert manifest.purposes == ("chemistry", "research")
 
 
+@pytest.mark.slow
 async def test_the_same_folder_submitted_twice_is_two_jobs(coordinator: FakeCoordinator, tmp_path: Path) -> None:
     folder = job_folder(tmp_path / "job")
     async with connected(coordinator, tmp_path) as client:
@@ -115,6 +116,7 @@ async def test_a_custodian_that_seals_nonsense_is_blamed_by_name(
     assert submitted.blamed == ("fr-1",)
 
 
+@pytest.mark.slow
 async def test_two_custodians_down_of_five_still_submit_with_a_warning_that_nothing_is_confirmed(
     coordinator: FakeCoordinator, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -287,6 +289,7 @@ async def test_a_coordinator_that_is_not_there_is_told_within_seconds(world: Wor
     assert caught.value.reason is Reason.UNAVAILABLE
 
 
+@pytest.mark.slow
 async def test_the_synchronous_client_has_the_same_methods_and_closes_twice(
     coordinator: FakeCoordinator, tmp_path: Path
 ) -> None:
@@ -314,6 +317,7 @@ async def test_the_synchronous_client_has_the_same_methods_and_closes_twice(
     assert log == b"ran\n"
 
 
+@pytest.mark.slow
 def test_an_interrupt_ends_the_call_and_leaves_the_client_usable(coordinator: FakeCoordinator, tmp_path: Path) -> None:
     coordinator.history = lambda job: job.events[:1]  # type: ignore[method-assign]
     address: Queue[str] = Queue()
@@ -391,6 +395,7 @@ def test_a_folder_over_a_bundles_limits_is_refused_when_it_is_read(tmp_path: Pat
 # -- keys for the owner's own data -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_key_of_the_owners_own_is_the_same_every_time(coordinator: FakeCoordinator, tmp_path: Path) -> None:
     async with connected(coordinator, tmp_path) as client:
         first = await client.derive_key("tokenize", "patients", key="demo", classification="personal")

@@ -72,6 +72,7 @@ def test_each_operator_signs_the_same_roster_which_then_counts(committee: Commit
     assert open_successor(both.envelope, current).custodian(ME) == open_change(card, current).after
 
 
+@pytest.mark.slow
 def test_nothing_else_slips_into_the_roster_that_another_operator_made(committee: Committee, card: bytes) -> None:
     olga, current = committee.operator.identity, committee.roster
     stranger = Identity.generate()

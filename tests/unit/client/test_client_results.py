@@ -20,6 +20,8 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import PASSPHRASE, World, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, Files, JobRecord, serving, unreachable
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def world() -> World:
@@ -110,7 +112,6 @@ async def test_a_result_opens_without_custodians_from_the_owners_own_keeping(
         assert stat.S_IMODE(kept.stat().st_mode) == 0o600
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["missing", "changed", "of another job"])
 async def test_without_the_kept_key_the_custodians_are_asked_again(
     coordinator: FakeCoordinator, tmp_path: Path, damage: str
@@ -201,6 +202,7 @@ def refuse() -> tuple[int, Files, bytes]:
     raise RefusedError(Reason.STALE, "the evidence is stale")
 
 
+@pytest.mark.quick
 async def test_a_cancelled_job_has_no_result(coordinator: FakeCoordinator, tmp_path: Path) -> None:
     class Slow(FakeCoordinator):
         async def Commit(self, request: pb.CommitRequest, context: object) -> pb.Job:
@@ -220,6 +222,7 @@ async def test_a_cancelled_job_has_no_result(coordinator: FakeCoordinator, tmp_p
     assert caught.value.reason is Reason.STATE
 
 
+@pytest.mark.quick
 async def test_one_bad_receipt_is_a_doubt_and_not_the_end(coordinator: FakeCoordinator, tmp_path: Path) -> None:
     class OneBad(FakeCoordinator):
         def outcome(self, job: JobRecord) -> pb.Outcome:
@@ -245,6 +248,7 @@ async def test_watching_survives_a_restart_of_the_coordinator(coordinator: FakeC
     assert later == [event.sequence for event in events if event.sequence > 3]
 
 
+@pytest.mark.quick
 async def test_progress_of_a_wait_names_the_states(coordinator: FakeCoordinator, tmp_path: Path) -> None:
     seen: list[Progress] = []
     async with connected(coordinator, tmp_path) as client:
@@ -253,6 +257,7 @@ async def test_progress_of_a_wait_names_the_states(coordinator: FakeCoordinator,
     assert [each.detail for each in seen] == ["submitted", "opened", "ready", "claimed w-1", "completed"]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("way", ["honest", "spoiling", "of an earlier release"])
 async def test_small_artifacts_need_no_calls_of_their_own(world: World, tmp_path: Path, way: str) -> None:
     downloads = []
@@ -290,6 +295,7 @@ async def test_small_artifacts_need_no_calls_of_their_own(world: World, tmp_path
     assert downloads == ([] if way == "honest" else ["log", "result"])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("state", "detail", "words"),
     [

@@ -22,6 +22,8 @@ from keyquorum_core.release.job_binding import JobBinding
 from tests.support.client_world import PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
 
+pytestmark = pytest.mark.slow
+
 BIG = os.urandom(1 << 20)
 
 
@@ -56,6 +58,7 @@ async def test_a_bundle_needs_no_room_on_the_disk(tmp_path: Path) -> None:
             assert (await client.submit(folder, key="demo")).state == "ready"
 
 
+@pytest.mark.quick
 def test_a_jobs_key_does_not_fit_and_the_one_kept_before_stays(tmp_path: Path) -> None:
     owner = RecipientKey.generate()
     cache = RootCache(tmp_path)
@@ -71,6 +74,7 @@ def test_a_jobs_key_does_not_fit_and_the_one_kept_before_stays(tmp_path: Path) -
     assert cache.load(job, owner, key.key_check) == key
 
 
+@pytest.mark.quick
 async def test_submitting_where_the_key_cannot_be_kept_is_refused_before_anything_is_uploaded(tmp_path: Path) -> None:
     coordinator = FakeCoordinator(the_world())
     async with connected(coordinator, tmp_path) as client:
@@ -82,7 +86,6 @@ async def test_submitting_where_the_key_cannot_be_kept_is_refused_before_anythin
     assert not job.artifacts
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("room", [0, 50_000, 1_048_000])
 async def test_a_result_does_not_fit(tmp_path: Path, room: int) -> None:
@@ -97,7 +100,6 @@ async def test_a_result_does_not_fit(tmp_path: Path, room: int) -> None:
             assert result.files["out.bin"] == BIG
 
 
-@pytest.mark.slow
 async def test_a_saved_result_does_not_fit_and_what_was_there_before_stays(tmp_path: Path) -> None:
     outputs = {"a.txt": b"small", "sub/big.bin": BIG}
     coordinator = FakeCoordinator(the_world(), run=lambda files: (0, outputs, b"log\n"))

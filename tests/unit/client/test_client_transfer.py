@@ -31,6 +31,8 @@ from tests.support.client_world import PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
 from tests.support.faults.deceit import deceived
 
+pytestmark = pytest.mark.slow
+
 DATA = os.urandom(3 << 20)
 SHA256 = hashlib.sha256(DATA).digest()
 STALL = 0.4
@@ -160,6 +162,7 @@ async def test_an_upload_of_which_the_store_takes_nothing_is_given_up(tmp_path: 
     assert store.moods
 
 
+@pytest.mark.quick
 async def test_a_complete_upload_is_not_sent_again(tmp_path):
     store = Store("full at once")
     store.held, store.whole = bytearray(DATA), True
@@ -203,7 +206,6 @@ def test_an_old_large_file_that_is_written_while_it_is_read_is_refused(tmp_path)
         read(touch)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", [1 << 19, 11 << 20])
 async def test_a_store_that_asks_for_old_bytes_again_never_gets_a_nonce_twice(tmp_path, monkeypatch, lost):
     monkeypatch.setattr("keyquorum.jobs.folders.bundling.KEPT_BYTES", 8 << 20)
@@ -227,7 +229,6 @@ async def test_a_store_that_asks_for_old_bytes_again_never_gets_a_nonce_twice(tm
     assert first == second if lost < 8 << 20 else first[:HEADER_BYTES] != second[:HEADER_BYTES]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mood", ["full", "full at once"])
 async def test_a_full_store_is_waited_for_until_the_jobs_time_is_over(tmp_path: Path, mood: str) -> None:
     reports: list[Progress] = []

@@ -19,8 +19,9 @@ from tests.support.client_world import CLUSTER, COORDINATOR, PASSPHRASE, job_fol
 from tests.support.fake_coordinator import FakeCoordinator, serving
 from tests.support.faults.deceit import deceived, submit
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 async def test_simultaneous_submits_queue_and_come_back_when_the_coordinator_says(tmp_path):
     class Busy(FakeCoordinator):
         most = 0
@@ -48,7 +49,6 @@ async def test_simultaneous_submits_queue_and_come_back_when_the_coordinator_say
     assert any("too many unfinished jobs" in each.detail for each in reports)
 
 
-@pytest.mark.slow
 async def test_every_call_of_a_job_survives_a_polite_stop(tmp_path):
     coordinator = FakeCoordinator(the_world().honest())
     streams = {"Open", "Watch", "Download", "GetTelemetry"}
@@ -83,7 +83,6 @@ async def test_every_call_of_a_job_survives_a_polite_stop(tmp_path):
     assert not left
 
 
-@pytest.mark.slow
 async def test_a_result_comes_from_a_restored_replacement_at_another_address(tmp_path):
     class Lost(FakeCoordinator):
         async def Watch(self, request, context):
@@ -140,6 +139,7 @@ async def test_async_with_closes_the_result(tmp_path):
         assert [event async for event in client.watch(job, after=last.sequence)] == []
 
 
+@pytest.mark.quick
 async def test_errors_are_pickled_with_all_their_facts_and_without_plaintext(tmp_path):
     coordinator = FakeCoordinator(the_world().honest(), run=lambda files: (3, {}, b"a secret"))
     async with deceived(coordinator, tmp_path) as client:

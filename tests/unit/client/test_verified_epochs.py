@@ -11,6 +11,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.keys import certificates, epochs
 from tests.support.custodian import Committee, build_committee
 
+pytestmark = pytest.mark.slow
+
 ME = "ch-1"
 
 
@@ -44,7 +46,6 @@ def restart(committee: Committee) -> None:
     committee.open(ME)
 
 
-@pytest.mark.slow
 def test_a_certificate_is_verified_once_and_its_seeds_are_opened_when_they_are_used(
     committee: Committee, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -163,6 +163,7 @@ def test_the_page_shows_proofs_that_can_be_saved(made: Path, audited: Desk) -> N
         proof.verify(leaf_hash(audited.log.leaves[int(index)]), audited.world.trust.log)
 
 
+@pytest.mark.slow
 def test_only_the_period_counts(audited: Desk, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     line = ["audit", "report", *audited.offline, "--out", str(tmp_path), "--json"]
     assert run([*line, "--from", str(END - 20 * DAY), "--to", str(END - 10 * DAY)]) == 0

@@ -92,6 +92,7 @@ def test_releases_of_watched_keys_and_logged_alarms_are_said(watched: Desk, watc
     assert (status, kinds(lines), lines[0]["added"]) == (0, ["verified"], 0)
 
 
+@pytest.mark.slow
 def test_a_fork_is_proven_kept_and_stays_an_alarm(watched: Desk, watch: Watcher) -> None:
     watch()
     before = watched.log.files["checkpoint"]

@@ -17,6 +17,8 @@ from keyquorum_core.policy.lists import ControlledList
 from keyquorum_core.quorum import Custodian, Quorum
 from tests.support.custodian import PASSPHRASE, save_keys
 
+pytestmark = pytest.mark.slow
+
 RELEASE = 'principal is Worker, action == Action::"release", resource'
 OPEN = '@id("open") permit (principal is Owner, action == Action::"release", resource);\n'
 QUORUM = """
@@ -27,7 +29,6 @@ quorum: {at_least: 2}
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "scenario"),
     [(name, each) for name in SETS for each in set_scenarios(name)],
@@ -40,6 +41,7 @@ def test_shipped_set(name: str, scenario: Scenario) -> None:
     assert engine.decide_afresh(scenario.request) == (decision.permitted, decision.policies, decision.failed)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("name", SETS)
 def test_every_control_of_a_shipped_set_is_what_decides_some_scenario(name: str) -> None:
     """Every control in a table for lawyers must have a scenario in which it denies (or permits)."""
@@ -50,7 +52,6 @@ def test_every_control_of_a_shipped_set_is_what_decides_some_scenario(name: str)
         assert policy in decided or control.rpartition(".")[2] in controls, policy
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", SETS)
 def test_no_policy_of_a_shipped_set_is_dead_and_some_quorum_releases_every_classification(name: str) -> None:
@@ -63,6 +64,7 @@ def test_no_policy_of_a_shipped_set_is_dead_and_some_quorum_releases_every_class
     assert unreleasable(dict.fromkeys(ids, policies), quorum, found) == []
 
 
+@pytest.mark.quick
 def test_check_says_what_policies_there_are(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "a.cedar").write_text(OPEN)
     assert run(["policy", "check", str(tmp_path), "--json"]) == 0
@@ -72,6 +74,7 @@ def test_check_says_what_policies_there_are(tmp_path: Path, capsys: pytest.Captu
     assert "Valid policies: 1." in capsys.readouterr().out
 
 
+@pytest.mark.quick
 def test_check_refuses_with_the_reason(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     bad = tmp_path / "bad.cedar"
     bad.write_text(f'@id("a") permit ({RELEASE}) when {{ principal.regoin == "eu" }};')
@@ -84,7 +87,6 @@ def test_check_refuses_with_the_reason(tmp_path: Path, capsys: pytest.CaptureFix
     assert run(["policy", "check", str(tmp_path / "empty")]) == 1
 
 
-@pytest.mark.slow
 def test_test_is_a_gate(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     policies, table = tmp_path / "a.cedar", tmp_path / "t.yaml"
     policies.write_text(OPEN)
@@ -103,7 +105,6 @@ def test_test_is_a_gate(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> N
     assert run(["policy", "test", "residency-eu"]) == 0
 
 
-@pytest.mark.slow
 def test_explain_shows_the_condition_that_failed_with_its_values(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["policy", "explain", "residency-eu", "--scenario", "Switzerland is not in the EEA"]
     assert run(arguments) == 0
@@ -118,6 +119,7 @@ def test_explain_shows_the_condition_that_failed_with_its_values(capsys: pytest.
     assert run(["policy", "explain", "residency-eu", "--scenario", "nothing of the kind"]) == 1
 
 
+@pytest.mark.quick
 def test_analyze_warns(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     swiss, german, quorum = tmp_path / "ch.cedar", tmp_path / "de.cedar", tmp_path / "q.yaml"
     quorum.write_text(QUORUM)
@@ -152,7 +154,6 @@ def test_controls_are_listed_shown_and_compiled(tmp_path: Path, capsys: pytest.C
     assert run(["policy", "controls", "show", "nowhere"]) == 1
 
 
-@pytest.mark.slow
 def test_a_bundle_is_signed_for_one_seat(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -187,6 +188,7 @@ def _now() -> int:
     return int(time.time())
 
 
+@pytest.mark.quick
 def test_the_shipped_scenarios_enrol_custodians_because_no_seat_asks_about_a_machine():
     asked = [each.request for name in SETS for each in set_scenarios(name) if each.request.action == "enrol"]
     assert [request.principal.type for request in asked] == ["Custodian"] * len(SETS)

@@ -227,6 +227,7 @@ async def test_a_job_from_submission_to_files(world: World, tmp_path: Path, caps
         assert text in printed
 
 
+@pytest.mark.slow
 async def test_a_submission_that_is_not_confirmed_warns(
     monkeypatch, world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -241,6 +242,7 @@ async def test_a_submission_that_is_not_confirmed_warns(
     assert "de-1 did not take part" in captured.err
 
 
+@pytest.mark.slow
 async def test_what_the_coordinator_says_cannot_drive_the_terminal(
     world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -264,6 +266,7 @@ async def test_what_the_coordinator_says_cannot_drive_the_terminal(
     assert "\x1b" not in captured.out + captured.err
 
 
+@pytest.mark.slow
 async def test_a_failed_job_exits_1_and_its_log_is_there(
     world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

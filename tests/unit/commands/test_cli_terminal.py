@@ -33,6 +33,7 @@ async def command(coordinator: FakeCoordinator, tmp_path: Path, *lines: list[str
         return [await asyncio.to_thread(run, [*line, *common]) for line in lines]
 
 
+@pytest.mark.slow
 async def test_a_terminal_shows_upload_wait_and_download(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     terminal = terminal_for(monkeypatch)
     coordinator = FakeCoordinator(the_world())
@@ -85,6 +86,7 @@ async def test_a_log_is_plain_on_a_terminal_and_exact_elsewhere(
     assert terminal.getvalue() == f"fine\n\tindented\n{mark}[2J{mark}]0;owned{mark} {mark}\n"
 
 
+@pytest.mark.slow
 async def test_results_of_development_hardware_are_marked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     coordinator = FakeCoordinator(the_world())
     line = ["job", "submit", str(job_folder(tmp_path / "job")), "--key", "demo", "--wait", "--json"]

@@ -303,6 +303,7 @@ async def test_clocks_rosters_ledger_ceremonies_and_drills_are_looked_at(world: 
     assert status.healthy
 
 
+@pytest.mark.slow
 async def test_the_command_exits_by_what_it_finds_and_says_what_people_need(
     world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -457,6 +458,7 @@ async def test_what_several_custodians_say_is_shown_once(world: World, tmp_path:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("filler", ["word ", "x", "漢", "\u2800"])
 async def test_no_quoted_text_begins_a_row(world: World, tmp_path: Path, filler: str) -> None:
     async with cluster(world, tmp_path) as (_, client):

@@ -74,6 +74,7 @@ def test_every_program_prints_its_version(program):
     assert said(program, "--version") == f"{program} {keyquorum.__version__}\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", APPS)
 def test_a_replaced_command_is_not_listed_and_names_one_that_exists(program):
     commands = dict(every_command(typer.main.get_command(APPS[program])))
@@ -121,6 +122,7 @@ def test_help_and_version_load_only_the_table(word):
     assert not {"typer", "keyquorum_core.errors", "importlib.metadata"} & modules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "words"),
     [

@@ -73,6 +73,7 @@ def test_too_few_custodians_change_no_profile(profile: Path) -> None:
     assert profile.read_bytes() == before
 
 
+@pytest.mark.slow
 def test_copies_are_merged_and_made_into_files_for_coordinators_and_workers(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -20,6 +20,8 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import ROSTER_TYPE, ROSTER_TYPE_2, EnrolmentCard, RosterCustodian, make_card
 from keyquorum_runtime.tls.certificates import self_signed
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -29,7 +31,6 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-@pytest.mark.slow
 def test_private_files_are_private_and_public_ones_say_the_same(keys: Path) -> None:
     loaded = unlock(keys / "alice.key.json", "owner", "alice", "pass")
     public = read_public_keys(keys / "alice.pub.json")
@@ -41,6 +42,7 @@ def test_private_files_are_private_and_public_ones_say_the_same(keys: Path) -> N
     assert unlock(keys / "oscar.key.json", "operator", None, lambda path: "pass").recipient.suite == "MLKEM1024_P384"
 
 
+@pytest.mark.quick
 def test_keys_are_never_replaced(keys: Path) -> None:
     before = (keys / "alice.key.json").read_bytes()
     with pytest.raises(StateError) as caught:
@@ -52,7 +54,6 @@ def test_keys_are_never_replaced(keys: Path) -> None:
     assert not list(keys.glob(".*"))
 
 
-@pytest.mark.slow
 def test_a_wrong_passphrase_role_or_name_is_refused(keys: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("KEYQUORUM_PASSPHRASE", raising=False)
     for role, name, passphrase, reason in (
@@ -69,6 +70,7 @@ def test_a_wrong_passphrase_role_or_name_is_refused(keys: Path, monkeypatch: pyt
     assert unlock(keys / "alice.key.json", "owner", "alice", None).name == "alice"
 
 
+@pytest.mark.quick
 def test_a_lost_or_damaged_file_is_said_so(keys: Path, tmp_path: Path) -> None:
     with pytest.raises(UnavailableError, match="missing"):
         unlock(tmp_path / "alice.key.json", "owner", "alice", "pass")
@@ -81,6 +83,7 @@ def test_a_lost_or_damaged_file_is_said_so(keys: Path, tmp_path: Path) -> None:
         read_public_keys(damaged)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("name", "role", "passphrase"), [("A", "owner", "x"), ("a", "worker", "x"), ("a", "owner", "")]
 )
@@ -107,7 +110,6 @@ def test_identity_create_from_the_command_line(
     assert json.loads(capsys.readouterr().out)["error"]["reason"] == "EXISTS"
 
 
-@pytest.mark.slow
 def test_a_roster_is_assembled_shown_and_verified(
     keys: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

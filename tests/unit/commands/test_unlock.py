@@ -27,6 +27,8 @@ from keyquorum_core.crypto.signing import Identity, open_envelope, sign
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.job_name import open_name, seal_name
 
+pytestmark = pytest.mark.slow
+
 WORDS = "the passphrase of this test"
 REAL = LoadedKeys("ada", "owner", Identity.generate(), RecipientKey.generate())
 
@@ -77,6 +79,7 @@ def wait_for_end(pid):
         time.sleep(0.02)
 
 
+@pytest.mark.quick
 def test_an_unlocked_file_does_all_that_its_keys_do_and_gives_none_out(file):
     keys = replace(unlocked(file), name="team")
     with ThreadPoolExecutor(4) as pool:
@@ -96,12 +99,14 @@ def test_an_unlocked_file_does_all_that_its_keys_do_and_gives_none_out(file):
     assert refusal(unlock, file, "operator", None, None) is Reason.ROLE
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("real", "kept"), [(Identity, calls._KeptIdentity), (RecipientKey, calls._KeptRecipient)])
 def test_the_stand_ins_have_every_method_that_needs_a_private_key(real, kept):
     methods = {name for name, each in vars(real).items() if inspect.isfunction(each) and name[0] != "_"}
     assert methods <= vars(kept).keys()
 
 
+@pytest.mark.quick
 def test_it_replaces_the_prompt_but_no_passphrase_that_is_given(file, monkeypatch):
     unlocked(file)
     assert unlock(file, "owner", "ada", output.passphrase_source(None)).identity.public == REAL.identity.public
@@ -128,7 +133,6 @@ def test_lock_ends_it_also_for_programs_that_still_run(file, capsys):
     assert keys.identity.sign_pair(b"")
 
 
-@pytest.mark.slow
 def test_it_ends_on_time_although_it_is_in_use(file):
     keys, keeper = unlocked(file), keeper_of(file)
     run(["unlock", str(file), "--passphrase-file", str(file.with_name("words")), "--for", "1s"])
@@ -138,6 +142,7 @@ def test_it_ends_on_time_although_it_is_in_use(file):
     assert calls.listed() == []
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("slept", "wall"), [(61, -3600), (0, 61)], ids=["suspended, clock set back", "paused"])
 def test_either_clock_ends_it(slept, wall, monkeypatch):
     end, now, real = process.End(60), time.time(), time.clock_gettime
@@ -158,6 +163,7 @@ def test_nothing_serves_after_the_keeper_is_killed_or_its_socket_is_gone(file, h
     assert refusal(keys.identity.sign_pair, b"") is Reason.PASSPHRASE
 
 
+@pytest.mark.quick
 def test_the_keeper_is_protected_and_leaves_no_secret_around(file, monkeypatch):
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", WORDS)
     assert run(["unlock", str(file)]) == 0
@@ -172,7 +178,6 @@ def test_the_keeper_is_protected_and_leaves_no_secret_around(file, monkeypatch):
             assert WORDS.encode() not in (about / "environ").read_bytes()
 
 
-@pytest.mark.slow
 def test_bad_requests_do_not_disturb_it(file):
     keys = unlocked(file)
     for data in (b"\xff" * 4, wire.encode(b"\x00\x00"), wire.encode(b"")):
@@ -183,6 +188,7 @@ def test_bad_requests_do_not_disturb_it(file):
     assert keys.identity.sign_pair(bytes(3 << 20))
 
 
+@pytest.mark.quick
 def test_a_wrong_passphrase_or_time_unlocks_nothing(file, monkeypatch):
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", "wrong")
     assert [run(["unlock", str(file), "--for", each]) for each in ("1h", "never", "25h", "soon")] == [1, 2, 2, 2]

@@ -297,6 +297,7 @@ def refusing(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> Iterator[tupl
         yield setting, found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("why", [(403, "RequestTimeTooSkewed"), (400, "ExpiredToken"), (404, "NoSuchBucket")])
 async def test_a_store_that_refuses_to_answer_has_lost_nothing(
     refusing: tuple[Setting, Bucket], why: tuple[int, str]
@@ -324,6 +325,7 @@ async def test_a_store_that_refuses_to_answer_has_lost_nothing(
     assert await setting.read() == DATA
 
 
+@pytest.mark.slow
 async def test_a_part_that_the_store_says_is_gone_is_sent_again(refusing: tuple[Setting, Bucket]) -> None:
     setting, store = refusing
     await setting.send(DATA)

@@ -77,6 +77,7 @@ def test_what_can_be_made_can_be_read_and_a_part_passed_only_with_its_checks(
     assert Part.read(part.as_json()) == part
 
 
+@pytest.mark.slow
 @given(st.text(max_size=1000))
 def test_any_text_is_clipped_to_one_printable_line(text: str) -> None:
     clipped = clip(text)

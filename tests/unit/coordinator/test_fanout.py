@@ -226,6 +226,7 @@ async def test_releases_at_once_are_bounded(committee: FakeCommittee, fanout: Fa
     assert fanout.running == 0
 
 
+@pytest.mark.slow
 async def test_custodians_are_ranked_by_recent_latency(committee: FakeCommittee, fanout: Fanout) -> None:
     committee.custodians["ch-1"].behaviour.delay = 0.05
     committee.custodians["jp-1"].behaviour.delay = 0.1

@@ -26,6 +26,8 @@ from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.ledger_log import make_log
 
+pytestmark = pytest.mark.slow
+
 COUNT = 10
 BIG = bytes(300_000)
 
@@ -64,6 +66,7 @@ async def ask(fanout: Fanout, count: int, manifest: bytes = b"manifest") -> list
     return await asyncio.gather(*(collect(place) for place in range(count)))
 
 
+@pytest.mark.quick
 async def test_each_release_has_its_answers_however_requests_travelled(
     committee: FakeCommittee, fanout: Fanout
 ) -> None:
@@ -78,6 +81,7 @@ async def test_each_release_has_its_answers_however_requests_travelled(
     assert max(committee.custodians["de-2"].groups) <= 16
 
 
+@pytest.mark.quick
 async def test_one_alone_goes_as_it_is(committee: FakeCommittee, fanout: Fanout) -> None:
     for _ in range(3):
         await ask(fanout, 1)
@@ -90,7 +94,6 @@ async def test_a_group_is_bounded_in_bytes(committee: FakeCommittee, fanout: Fan
     assert max(committee.custodians["de-2"].groups) == 3
 
 
-@pytest.mark.slow
 @given(st.lists(st.binary(max_size=300) | st.integers(0, 70_000).map(bytes), min_size=1, max_size=4))
 def test_framing_is_protobuf_s_own(manifests: list[bytes]) -> None:
     requests = [pb.ReleaseRequest(manifest=each) for each in manifests]
@@ -98,6 +101,7 @@ def test_framing_is_protobuf_s_own(manifests: list[bytes]) -> None:
     assert wire == pb.ReleaseRequest(group=requests).SerializeToString()
 
 
+@pytest.mark.quick
 async def test_the_fastest_quorum_changes_only_for_a_custodian_that_is_clearly_faster(fanout: Fanout) -> None:
     for link in fanout.links.values():
         link.latency.mean = 0.02
@@ -162,7 +166,6 @@ async def test_the_rest_gets_a_single_request_when_its_caller_leaves_and_its_ref
     assert [each.custodian for each in await asking.heard() if each.answer.HasField("refusal")] == asking.spare[:1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["a full group", "a release for all", "new leaves", "the end"])
 async def test_gathered_requests_share_one_checkpoint_and_come_before_anything_else(
     committee: FakeCommittee, asking: Asking, cause: str
@@ -201,6 +204,7 @@ async def test_the_rest_is_asked_at_once_if_one_of_the_quorum_refuses(committee:
     release.conclude()
 
 
+@pytest.mark.quick
 async def test_a_held_request_leaves_by_itself(
     committee: FakeCommittee, asking: Asking, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -244,7 +248,6 @@ async def test_held_requests_are_not_lost_with_the_caller_whose_release_was_send
     assert sorted(each.custodian for each in (first, *rest)) == asking.spare
 
 
-@pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(("liars", "sealed"), [(("ch-1",), MAX_MESSAGE - 4096), (("ch-1", "de-1"), MAX_MESSAGE // 2)])
 async def test_huge_answers_do_not_make_a_message_too_large_for_the_caller(

@@ -76,6 +76,7 @@ async def test_an_operator_gets_every_page(tmp_path: Path, monkeypatch: pytest.M
     committee.close()
 
 
+@pytest.mark.slow
 async def test_a_custodian_repeats_its_epochs_only_after_a_change(tmp_path: Path) -> None:
     committee = build_committee(tmp_path)
     committee.open_all()

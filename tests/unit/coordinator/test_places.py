@@ -47,6 +47,7 @@ def service():
     engine.dispose()
 
 
+@pytest.mark.slow
 def test_an_agent_that_reports_keeps_its_place_and_a_silent_one_loses_it(service):
     service.start("w/one", 100)
     for now in range(103, 200, 3):

@@ -59,6 +59,7 @@ def test_layout_is_pinned() -> None:
     assert hashlib.sha256(BLOB).hexdigest() == "d505a84e3547ccc6f73b3f58818b9c6d895ead9385ac314bc331db6e2577293d"
 
 
+@pytest.mark.slow
 def test_defaults_cost_64_mib_and_three_passes() -> None:
     header = json.loads(wrap(b"x", "pass", purpose="test"))
     assert (header["opslimit"], header["memlimit"]) == (3, 64 << 20)

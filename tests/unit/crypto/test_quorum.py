@@ -277,6 +277,7 @@ json_values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(json_values)
 def test_any_input_gives_a_quorum_or_one_of_our_errors(value: object) -> None:

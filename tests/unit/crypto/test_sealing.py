@@ -171,6 +171,7 @@ def test_every_bit_of_a_sealed_blob_counts(suite: str, step: int) -> None:
         assert caught.value.reason is Reason.UNSEAL
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200))
 @settings(max_examples=150, deadline=None)
 def test_random_bytes_raise_only_our_errors(data: bytes) -> None:

@@ -159,6 +159,7 @@ def test_restoring_never_overwrites(backup: bytes, committee: Committee, tmp_pat
     assert (tmp_path / "new" / "keystore.db").read_bytes() == kept
 
 
+@pytest.mark.slow
 def test_any_changed_byte_is_noticed_and_nothing_is_left(backup: bytes, committee: Committee, tmp_path: Path) -> None:
     for place in [*range(0, len(backup), len(backup) // 60), len(backup) - 1]:
         spoilt = bytearray(backup)
@@ -179,6 +180,7 @@ def _all(data: bytes) -> Iterator[Record]:
     yield from reader.records(KEY)
 
 
+@pytest.mark.slow
 def test_other_operators_do_not_vouch_for_it(backup: bytes, committee: Committee, tmp_path: Path) -> None:
     stranger = build_committee(tmp_path / "other", clock=lambda: NOW, owner_name="other")
     with pytest.raises(RefusedError) as caught:

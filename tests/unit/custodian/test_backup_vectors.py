@@ -139,6 +139,7 @@ def spoilt(data: bytes) -> st.SearchStrategy[bytes]:
     )
 
 
+@pytest.mark.slow
 @given(spoilt(FILE))
 def test_a_spoilt_backup_is_refused_or_says_what_it_said(data: bytes) -> None:
     """The hints next to signatures are not signed, and may change."""

@@ -129,6 +129,7 @@ def test_an_older_keystore_record_is_the_passphrase_scheme() -> None:
     assert caught.value.reason is Reason.SEALED
 
 
+@pytest.mark.slow
 def test_the_vectors_are_those_of_the_script_and_come_out_as_they_say() -> None:
     script = "scripts.vectors.keys.make_keystore_sealing_vectors"
     assert subprocess.run([sys.executable, "-m", script, "--check"], cwd=ROOT, check=False).returncode == 0

@@ -34,6 +34,8 @@ from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.renewing import NEXT, prepared, renew
 from tests.support.scenes.restoring import KEY, back_up, enrol
 
+pytestmark = pytest.mark.slow
+
 ME = "no-1"
 FILES = (ADMIN_CERTIFICATE, ADMIN_KEY, CARD, TLS_CERTIFICATE, TLS_KEY)
 
@@ -121,7 +123,6 @@ def test_the_new_keys_are_used_everywhere_and_nothing_is_left_of_the_old_ones(co
     committee.open(ME)
 
 
-@pytest.mark.slow
 def test_a_rotation_goes_through_and_old_epochs_are_kept(committee: Committee) -> None:
     renew(committee, ME)
     Make.rotate(committee, "key-1").activate()
@@ -129,7 +130,6 @@ def test_a_rotation_goes_through_and_old_epochs_are_kept(committee: Committee) -
     assert derived(committee, 1) != derived(committee, 2)
 
 
-@pytest.mark.slow
 def test_after_other_keys_were_made_the_void_card_s_roster_is_refused_and_the_old_one_serves(
     committee: Committee,
 ) -> None:
@@ -175,7 +175,6 @@ SCHEMES = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("wrapping", "secret"), SCHEMES)
 def test_new_keys_follow_a_change_of_scheme_and_are_used_under_any(
     committee: Committee, wrapping: Callable[[], Wrapping], secret: Secret
@@ -220,6 +219,7 @@ def test_a_backup_has_none_of_its_keys(committee: Committee) -> None:
         assert secret not in written
 
 
+@pytest.mark.quick
 def test_a_custodian_that_never_served_has_nothing_to_renew(tmp_path: Path) -> None:
     made = build_committee(tmp_path)
     store = Keystore.open(made.directory(ME) / "keystore.db", PASSPHRASE)

@@ -14,6 +14,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from tests.fuzz.small_secrets import from_age, stanza
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200))
 def test_bech32_returns_the_bytes_and_finds_typing_errors(data):
     text = bech32.encode("age1keyquorum", data)

@@ -71,6 +71,7 @@ def found(committee: Committee, name: str = "ch-1") -> tuple[RegisteredOwner, ..
     return dependents(committee.open(name).keystore)
 
 
+@pytest.mark.slow
 def test_one_custodian_with_a_notice_stops_the_policy_but_not_the_operators(committee: Committee, clock: Clock) -> None:
     """The coordinator withholds the notice from two of three custodians."""
     give(committee, notice(committee, REGISTER, FILES[:2]), "no-1")
@@ -103,6 +104,7 @@ def test_a_postponement_ends_on_its_date_or_when_it_is_withdrawn(committee: Comm
     assert found(committee, "is-1") == ()
 
 
+@pytest.mark.slow
 def test_notices_give_the_same_result_in_any_order(committee: Committee) -> None:
     now = int(committee.clock()) * 1000
     sent = [

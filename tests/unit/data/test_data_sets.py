@@ -103,6 +103,7 @@ def test_every_quorum_opens_and_every_other_set_lacks_a_part_that_the_key_depend
             refused(Reason.UNSEAL, header.open_parts, {lacking: keys[index]})
 
 
+@pytest.mark.slow
 def test_the_largest_header_fits_and_larger_committees_are_refused():
     keys = seed_keys(Suite.MLKEM1024_P384, {0: bytes(32)})
     assert make_header(ABOUT, bytes(32), replace(TO, publics=[keys[0].public] * 128), OWNER).open_parts(keys)

@@ -201,6 +201,7 @@ def book():
     return made
 
 
+@pytest.mark.slow
 def test_the_sheet_with_the_declared_columns_is_read(kept):
     made = book()
     assert kept(made) == RIGHT

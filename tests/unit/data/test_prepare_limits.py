@@ -64,6 +64,7 @@ def test_a_csv_row_that_is_too_long_is_refused(tmp_path: Path, monkeypatch: pyte
     assert caught.value.reason is Reason.TOO_LARGE or '"' in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line_break", ["\n", "\r\n", "\r"])
 def test_csv_rows_are_whole_wherever_a_block_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line_break: str

@@ -117,6 +117,7 @@ def test_tokens_and_projections_are_those_of_the_vectors() -> None:
         assert row == pytest.approx([sign / math.sqrt(what.dimensions) for sign in vector["signs"]])
 
 
+@pytest.mark.slow
 def test_the_vectors_are_current() -> None:
     script = "scripts.vectors.owners.make_prepare_vectors"
     assert (

@@ -110,6 +110,7 @@ def test_tokens_are_deterministic_and_one_to_one_for_a_key(values: list[str | No
     assert not (others & set(tokens)) - {None}
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=50)
 @given(TEXTS, st.integers(0, 4), st.integers(0, 4))
 def test_a_mask_shows_no_more_than_it_says(values: list[str | None], first: int, last: int) -> None:
@@ -126,6 +127,7 @@ def test_a_mask_shows_no_more_than_it_says(values: list[str | None], first: int,
             assert shown == value[:first] + middle + (value[-last:] if last else "")
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=50)
 @given(
     st.lists(st.none() | st.floats(allow_nan=False), max_size=30),

@@ -59,6 +59,7 @@ def values(tmp_path: Path, ledger: PrivacyLedger, *aggregates: str, **data: Any)
 # Each wide bound below is missed with a probability under 10⁻⁹: 50 scales of a discrete Laplace are e⁻⁵⁰.
 
 
+@pytest.mark.slow
 def test_aggregates_are_near_the_truth_and_their_loss_is_what_was_declared(
     tmp_path: Path, ledger: PrivacyLedger
 ) -> None:
@@ -72,6 +73,7 @@ def test_aggregates_are_near_the_truth_and_their_loss_is_what_was_declared(
     assert ledger.budget("clinic").spent_micro == 4_000_000
 
 
+@pytest.mark.slow
 def test_noise_differs_from_run_to_run(tmp_path: Path, ledger: PrivacyLedger) -> None:
     source = write(tmp_path / "in.parquet", DATA)
     low = SUM.replace("epsilon = 1", "epsilon = 0.01")

@@ -117,6 +117,7 @@ def test_every_bit_flip_in_a_real_quote_and_signature_is_refused() -> None:
     assert every_flip(real()) > 2000
 
 
+@pytest.mark.slow
 def test_every_bit_flip_in_the_other_parts_of_real_evidence_is_refused() -> None:
     made = real()
     spki = base64.b64decode(made.ak_public)

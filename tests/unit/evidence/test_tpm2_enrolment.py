@@ -78,6 +78,7 @@ def test_a_credential_needs_a_secret_of_the_right_size() -> None:
             make_credential(ek(), name, secret)
 
 
+@pytest.mark.slow
 @given(st.binary(min_size=16, max_size=32), st.binary(max_size=40), st.binary(max_size=40), st.integers(1, 96))
 def test_key_derivation_agrees_with_another_implementation(key: bytes, u: bytes, v: bytes, size: int) -> None:
     counter = KBKDFHMAC(
@@ -128,6 +129,7 @@ def test_an_ek_certificate_names_its_tpm(kind: str) -> None:
     assert (verified.root, verified.not_before, verified.not_after) == (one.root, NOW - DAY, NOW + DAY)
 
 
+@pytest.mark.slow
 def test_certificates_by_an_rsa_authority_in_pem_verify() -> None:
     one = maker(root_key=soft_key("rsa", 9), issuing_key=soft_key("rsa3072", 9), hash=hashes.SHA384)
     pem = b"".join(x509.load_der_x509_certificate(each).public_bytes(Encoding.PEM) for each in one.certificates())
@@ -262,6 +264,7 @@ def test_a_public_area_with_another_keys_attributes_gets_a_credential_that_does_
     assert caught.value.reason is Reason.UNSEAL
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=60), max_size=4), st.binary(max_size=60), st.binary(max_size=60))
 def test_any_candidate_is_judged_with_the_typed_error(
     certificates: list[bytes], ek_public: bytes, ak_public: bytes

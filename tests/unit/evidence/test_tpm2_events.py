@@ -149,6 +149,7 @@ def test_a_log_with_false_types_does_not_hide_that_secure_boot_was_off() -> None
         assert secure_boot(parse_event_log(event_log(events), SHA256).events) is expected
 
 
+@pytest.mark.slow
 def test_truncated_and_padded_logs_are_malformed() -> None:
     log, _ = secure_boot_log()
     ends = set()

@@ -28,6 +28,7 @@ from tests.support.scenes.transitions import withhold_decisions
 __all__ = ["scene", "shared"]
 
 
+@pytest.mark.slow
 def test_two_of_the_named_people_open_one_job_and_no_other(scene):
     (job, scope), (other, _) = scene.new_job(), scene.new_job()
     error = scene.lacks(job)

@@ -371,6 +371,7 @@ def test_a_recipient_key_of_another_suite_is_refused(committee: Committee, node:
 # -- ledger ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_under_a_roster_that_names_no_ledger_nothing_is_released(tmp_path: Path) -> None:
     """A missing ledger does not relax the gate: the gate stays closed."""
     clock = Clock()

@@ -24,6 +24,8 @@ from tests.support.vendor import (
 )
 from tests.support.vendors import composite
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def worker() -> tuple[RecipientKey, Identity]:
@@ -112,7 +114,6 @@ def test_expired_reference_values_release_nothing_to_a_worker_also_on_a_kept_app
     committee.close()
 
 
-@pytest.mark.slow
 def test_a_kept_appraisal_survives_a_restart_until_its_hardware_is_dropped(
     tmp_path: Path, worker: tuple[RecipientKey, Identity]
 ) -> None:
@@ -139,7 +140,6 @@ def test_a_kept_appraisal_survives_a_restart_until_its_hardware_is_dropped(
     committee.close()
 
 
-@pytest.mark.slow
 def test_all_five_types_in_one_document_release_a_share_once_and_again_after_a_restart(
     tmp_path: Path, worker: tuple[RecipientKey, Identity]
 ) -> None:

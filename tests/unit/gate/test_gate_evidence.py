@@ -178,6 +178,7 @@ def test_evidence_of_a_type_that_the_manifest_requires_must_be_there(
     evidence_refused(committee, node, evidence, Reason.EVIDENCE_TYPE, envelope)
 
 
+@pytest.mark.slow
 def test_a_custodian_that_does_not_name_the_development_root_refuses_its_evidence(
     tmp_path: Path, worker: tuple[RecipientKey, Identity]
 ) -> None:

@@ -32,6 +32,8 @@ from tests.support.vendor import (
     reference_json,
 )
 
+pytestmark = pytest.mark.slow
+
 START = 1_800_000_000
 LEASE, REATTEST = 300, 120
 CHIPS = (development_chip(), development_vendor().chip(now=CREATED_AT))
@@ -97,6 +99,7 @@ def node(committee: Committee) -> Node:
     return committee.nodes["ch-1"]
 
 
+@pytest.mark.quick
 def test_g5_a_share_carries_the_lease_of_the_key_s_policy(committee: Committee, holder: Holder, node: Node) -> None:
     request = holder.request()
     leaf = Leaf.parse(request.leaf)
@@ -107,7 +110,6 @@ def test_g5_a_share_carries_the_lease_of_the_key_s_policy(committee: Committee, 
     assert node.leases.all(START + LEASE) == ()
 
 
-@pytest.mark.slow
 def test_a_renewal_on_new_evidence_for_the_same_keys_makes_the_lease_longer(
     holder: Holder, node: Node, clock: Clock
 ) -> None:
@@ -152,6 +154,7 @@ def test_replayed_evidence_renews_nothing(committee: Committee, holder: Holder, 
     assert node.quarantine.entries() == ()  # it proves nothing against the worker: anybody could have kept it
 
 
+@pytest.mark.quick
 def test_evidence_older_than_what_the_lease_was_renewed_on_renews_nothing(
     committee: Committee, holder: Holder, node: Node, clock: Clock
 ) -> None:
@@ -166,6 +169,7 @@ def test_evidence_older_than_what_the_lease_was_renewed_on_renews_nothing(
     holder.refused(node, Reason.STALE, again)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("reason", "change"),
     [
@@ -215,7 +219,6 @@ def test_evidence_that_no_hardware_signed_blames_nobody(holder: Holder, node: No
     node.gate.release(holder.request())
 
 
-@pytest.mark.slow
 def test_a_worker_whose_own_evidence_comes_late_is_not_quarantined(holder: Holder, node: Node, clock: Clock) -> None:
     """The coordinator delays evidence that the worker has signed for, to have the worker shut out."""
     node.gate.release(holder.request())
@@ -227,6 +230,7 @@ def test_a_worker_whose_own_evidence_comes_late_is_not_quarantined(holder: Holde
     node.gate.release(holder.request())
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("signer", ["nobody", "the other machine", "the worker, for other evidence", "for another job"])
 def test_g5_genuine_evidence_in_a_worker_s_name_that_it_did_not_hand_in_blames_nobody(
     holder: Holder, node: Node, clock: Clock, signer: str
@@ -257,6 +261,7 @@ def test_a_worker_without_a_lease_is_refused_and_not_quarantined(holder: Holder,
     node.gate.release(holder.request())
 
 
+@pytest.mark.quick
 def test_quarantine_survives_a_restart_and_ends_with_an_operator_s_reason(
     committee: Committee, holder: Holder, node: Node, clock: Clock
 ) -> None:
@@ -279,6 +284,7 @@ def test_quarantine_survives_a_restart_and_ends_with_an_operator_s_reason(
     node.gate.release(Holder(committee).request())
 
 
+@pytest.mark.quick
 def test_the_quarantine_holds_in_memory_when_the_disk_is_full(
     holder: Holder, node: Node, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -324,6 +330,7 @@ def test_leases_are_counted_without_reading_them_again(
     assert node.leases.count(START + LEASE + 100) == 0
 
 
+@pytest.mark.quick
 def test_evidence_that_is_not_kept_cannot_be_read(node: Node) -> None:
     quarantine = Quarantine(node.keystore)
     entry = quarantine.put(reason=Reason.REVOKED, message="by the operators", now=START, workers=["11" * 32])
@@ -339,6 +346,7 @@ def accept_reference(committee, node, edit):
     node.bulletins.accept(sign_bulletin(bulletin("reference-values", body, version=2), [committee.operator.identity]))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("end", ["a grace period ends", "operators drop the image"])
 def test_a_planned_end_refuses_the_renewal_and_quarantines_nothing(committee, holder, node, clock, end):
     if end == "a grace period ends":
@@ -354,6 +362,7 @@ def test_a_planned_end_refuses_the_renewal_and_quarantines_nothing(committee, ho
     assert node.quarantine.in_force == 0
 
 
+@pytest.mark.quick
 def test_a_custodian_says_what_its_gate_would_say_after_its_documents_end(holder, node, clock):
     assert (outlook.obstacle(node), outlook.obstacle_for_workers(node)) == ("", "")
     clock.now = max(each.at for each in outlook.ends(node))
@@ -364,7 +373,6 @@ def test_a_custodian_says_what_its_gate_would_say_after_its_documents_end(holder
     assert caught.value.message in outlook.obstacle(node)
 
 
-@pytest.mark.slow
 def test_only_a_renewal_that_is_due_is_free_of_the_quota(tmp_path: Path, clock: Clock) -> None:
     committee = build_committee(tmp_path, clock=clock, inventory=MACHINES, quota=2)
     committee.open_all()
@@ -394,7 +402,6 @@ def test_only_a_renewal_that_is_due_is_free_of_the_quota(tmp_path: Path, clock: 
     committee.close()
 
 
-@pytest.mark.slow
 def test_evidence_that_was_saved_up_gives_no_series_of_free_renewals(tmp_path: Path, clock: Clock) -> None:
     committee = build_committee(tmp_path, clock=clock, inventory=MACHINES, quota=1)
     committee.open_all()

@@ -174,6 +174,7 @@ def test_nonces_differ_by_window_and_boot() -> None:
     assert len(values) == 20
 
 
+@pytest.mark.slow
 def test_every_bit_of_an_answer_counts() -> None:
     good = answer()
     verify(good)

@@ -138,6 +138,7 @@ def test_a_release_whose_recipient_has_left_is_checked_counted_and_recorded_with
     assert len(node.leases.all(int(committee.clock()))) == 1
 
 
+@pytest.mark.slow
 def test_a_commit_that_fails_fails_those_in_it_and_leaves_nothing_of_them(
     committee: Committee, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -191,6 +192,7 @@ def test_a_commit_that_fails_on_the_way_fails_those_before_it_alone(
     assert node.leases.all(int(committee.clock())) == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_killed_at_the_commit_it_remembers_all_or_nothing_and_then_answers(
     committee: Committee, node: Node, when: str

@@ -28,6 +28,8 @@ from tests.support.rights.service_gate import OTHER_CHIP, Scene
 from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
 from tests.support.scenes.gate import START, refused, signed
 
+pytestmark = pytest.mark.slow
+
 VECTORS = json.loads((Path(__file__).parents[3] / "docs/spec/vectors/service.json").read_text())["vectors"]
 
 
@@ -38,6 +40,7 @@ def scene(tmp_path):
     made.committee.close()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda each: each["name"])
 def test_vectors(vector):
     try:
@@ -50,6 +53,7 @@ def test_vectors(vector):
     assert outcome == vector["expect"]
 
 
+@pytest.mark.quick
 def test_a_service_gets_only_what_its_owner_and_the_policies_allow(scene):
     node = scene.node
     assert node.gate.release(scene.request(scene.service(not_after=START + 300 * 86400)))
@@ -65,6 +69,7 @@ def test_a_service_gets_only_what_its_owner_and_the_policies_allow(scene):
         limited.require_job(peek_request(scene.envelope).document)
 
 
+@pytest.mark.quick
 def test_a_revocation_survives_restarts_and_cannot_be_missed(scene):
     assert scene.node.gate.release(scene.request())
     revocation = GrantRevocation("demo", "alice", revocation_id(peek_request(scene.envelope).binding().subject))
@@ -76,6 +81,7 @@ def test_a_revocation_survives_restarts_and_cannot_be_missed(scene):
     refused(node, scene.request(scene.service(issued_at=START - 1)), "service", Reason.STALE)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("case", ["listed before", "listed afterwards", "never listed, as in release 0.2"])
 def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
     committee, who = scene.committee, {"owner": "alice", "identity": scene.owner.public}
@@ -103,7 +109,6 @@ def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
     assert node.gate.release(scene.request(new))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["update", "revoke"])
 def test_a_hidden_service_of_release_0_2_ends_whatever_its_date(scene, command):
     """The coordinator does not show it to its owner, so the command does not know its id."""
@@ -147,7 +152,6 @@ def test_an_agent_takes_no_job_and_no_other_service(scene):
         assert caught.value.reason is Reason.WRONG_JOB
 
 
-@pytest.mark.slow
 def test_the_first_release_refuses_a_service(scene, tmp_path):
     read = "import sys, keyquorum_custodian.gate as gate; gate.peek_asked(sys.stdin.buffer.read())"
     old = {"env": {"PYTHONPATH": first_release(tmp_path / "old")}, "capture_output": True}

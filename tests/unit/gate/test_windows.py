@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.release.protocol import open_window
 from keyquorum_custodian.release.windows import Windows
@@ -41,6 +43,7 @@ def test_a_window_is_made_once() -> None:
     assert len({id(window) for window in found}) == 1
 
 
+@pytest.mark.slow
 def test_windows_prepared_and_forgotten_by_many_threads_at_once_do_not_collide() -> None:
     made = windows(Clock(3000))
     with ThreadPoolExecutor(8) as pool:

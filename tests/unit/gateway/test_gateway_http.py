@@ -176,6 +176,7 @@ async def test_strangers_cannot_take_the_connections_of_callers(scene, monkeypat
     assert len(scene.server.connections) == 4
 
 
+@pytest.mark.slow
 async def test_a_silent_connection_is_closed(scene, monkeypatch):
     monkeypatch.setitem(http._PATIENCE, http._State.HEAD, 0)
     reader, _ = await scene.send(b"")

@@ -184,6 +184,7 @@ def test_a_plaintext_no_artifact_holds_is_refused(size: int) -> None:
 # -- truncation, and never a byte that did not verify -----------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.data())
 def test_a_cut_or_changed_short_artifact_never_decrypts(data: st.DataObject) -> None:

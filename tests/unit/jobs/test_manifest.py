@@ -240,6 +240,7 @@ def test_a_manifest_too_large_to_travel_is_refused() -> None:
         dataclasses.replace(MANIFEST, provenance=(), subjects=(*subjects, m.Subject("one-more", "11" * 32)))
 
 
+@pytest.mark.slow
 def test_the_most_subjects_fit() -> None:
     subjects = tuple(m.Subject(f"data/file-{i:04}.bin", "11" * 32) for i in range(m.MAX_SUBJECTS))
     large = dataclasses.replace(MANIFEST, provenance=(), subjects=subjects)

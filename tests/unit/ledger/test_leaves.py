@@ -71,6 +71,7 @@ def test_every_type_has_a_vector_and_most_are_negative() -> None:
     assert len(DOCUMENT["vectors"]) > 2 * len(GOOD)
 
 
+@pytest.mark.slow
 def test_the_vectors_are_what_their_script_writes() -> None:
     script = "scripts.vectors.cluster.make_leaf_vectors"
     done = subprocess.run(
@@ -161,6 +162,7 @@ def test_an_owner_is_a_digest() -> None:
     assert hashlib.sha256(b"owner").hexdigest() in text
 
 
+@pytest.mark.slow
 @given(st.integers(0, len(SUBMITTED) - 1), st.integers(0, 255))
 def test_a_changed_byte_is_another_leaf_or_none(position: int, value: int) -> None:
     changed = bytearray(SUBMITTED)

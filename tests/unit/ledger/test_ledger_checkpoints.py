@@ -240,6 +240,7 @@ def test_malformed_checkpoints(text: bytes, reason: Reason) -> None:
     assert caught.value.reason is reason
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=90) | st.text(alphabet="a\n012+/=A", max_size=90).map(str.encode))
 @settings(max_examples=120, deadline=None)
 def test_any_checkpoint_is_read_or_refused(data: bytes) -> None:
@@ -248,6 +249,7 @@ def test_any_checkpoint_is_read_or_refused(data: bytes) -> None:
             assert Checkpoint.parse(candidate).text() == candidate
 
 
+@pytest.mark.slow
 @given(st.integers(0, len(COSIGNED.encode()) - 1), st.integers(1, 255))
 @settings(max_examples=120, deadline=None)
 def test_a_changed_byte_anywhere_never_opens_as_another_checkpoint(at: int, mask: int) -> None:

@@ -19,6 +19,7 @@ def make_segment(log: MemoryLog, first: int, end: int, size: int) -> Segment:
     return cut_segment(first, log._leaves[first:end], size, reader_of(log._nodes))
 
 
+@pytest.mark.slow
 def test_a_segment_proves_its_leaves_at_every_place() -> None:
     log = MemoryLog(LogSigner.generate("demo/ledger"), lambda: 1.0)
     log.fill(20)

@@ -235,6 +235,7 @@ def test_the_longest_proofs_are_bounded() -> None:
     assert consistency_length(9_999_999, 10_000_000) <= 25
 
 
+@pytest.mark.slow
 @given(st.integers(0, MAX_SIZE), st.integers(0, MAX_SIZE), st.lists(st.binary(max_size=40), max_size=70))
 @settings(max_examples=80, deadline=None)
 def test_any_proof_of_any_tree_ends_in_an_answer(first: int, second: int, proof: Proof) -> None:

@@ -97,6 +97,7 @@ def test_a_key_of_small_order_is_refused() -> None:
             VerifierKey("a", SignatureType.ED25519, raw)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=80) | st.builds("{}+{}+{}".format, st.text(max_size=9), st.text(max_size=9), st.text()))
 @settings(max_examples=80, deadline=None)
 def test_any_vkey_is_read_or_refused(text: str) -> None:
@@ -217,6 +218,7 @@ def test_lists_of_signature_lines() -> None:
             parse_signature_lines(bad.encode())
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=120) | st.text(alphabet="a\n— +AB=", max_size=60).map(str.encode))
 @settings(max_examples=120, deadline=None)
 def test_any_note_is_read_or_refused(data: bytes) -> None:
@@ -225,6 +227,7 @@ def test_any_note_is_read_or_refused(data: bytes) -> None:
             assert parse_note(candidate).encode() == candidate
 
 
+@pytest.mark.slow
 @given(st.integers(0, len(GOOD) - 1), st.integers(1, 255))
 @settings(deadline=None)
 def test_a_changed_byte_is_another_note_or_none(at: int, mask: int) -> None:

@@ -241,6 +241,7 @@ def test_an_impossible_policy_is_not_written() -> None:
             witness_policy(LOG.keys, keys, threshold)
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(["group", "quorum", "any", "2", "g", "ch-1", "de-1", "none", "\n"]), max_size=12))
 @settings(max_examples=80, deadline=None)
 def test_any_policy_is_read_or_refused(items: list[str]) -> None:

@@ -79,6 +79,7 @@ def test_three_levels_of_tiles_are_checked(long_log: TestLog, size: int) -> None
     assert replay(files, size, long_log.root(size)) == LEAVES[:size]
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 777), st.integers(0, 777))
 def test_only_new_leaves_are_read_after_a_past_tree(first: int, second: int) -> None:

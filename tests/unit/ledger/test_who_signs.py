@@ -23,6 +23,7 @@ from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transfers import PERIOD
 
 __all__ = ["scene", "template"]
+pytestmark = pytest.mark.slow
 
 STORED = {"data-set", "data-notice"}
 INHERITED = STORED | {"service", "withdrawal"}
@@ -102,6 +103,7 @@ def one_of_each_kind(**who):
     ]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("who", VALID)
 def test_who_signs_which_change(scene, who):
     keys = signer_of(scene, who)
@@ -124,7 +126,6 @@ def test_a_former_heir_does_not_block_the_next_owners_ciphers(scene):
     assert scene.outcome(logged(scene.committee, signed, third.identity)) == "ok"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("by_operators", [False, True])
 def test_a_former_heir_that_joins_under_another_name_neither_retires_nor_inherits(scene, by_operators):
     heir, third = loses_the_name(scene)
@@ -137,7 +138,6 @@ def test_a_former_heir_that_joins_under_another_name_neither_retires_nor_inherit
     assert scene.asks(scene.heir) == "ok"
 
 
-@pytest.mark.slow
 def test_an_identity_with_two_names_serves_under_both_but_is_in_no_transfer(scene):
     """Releases 0.1 and 0.2 admitted such owners."""
     eve = scene.admit("eve", identity=scene.bob.identity)
@@ -152,6 +152,7 @@ def test_an_identity_with_two_names_serves_under_both_but_is_in_no_transfer(scen
     assert scene.asks(scene.heir) == "ok"
 
 
+@pytest.mark.quick
 def test_an_owner_cannot_inherit_as_a_new_identity_of_the_giver(scene):
     """Operators could then never transfer that owner under its real name."""
     scene.announce(heir=scene.heir)
@@ -160,7 +161,6 @@ def test_an_owner_cannot_inherit_as_a_new_identity_of_the_giver(scene):
     assert "that of bob, not of hospital" in scene.node.waiting.warnings()[0]
 
 
-@pytest.mark.slow
 def test_a_lost_log_and_a_new_one_do_not_join_two_names_of_an_heir(scene):
     before = list(scene.committee.ledger.contents)
     first = scene.hospital.identity.public

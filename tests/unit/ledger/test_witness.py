@@ -46,6 +46,7 @@ def test_a_leaf_that_the_log_shows_and_a_quorum_vouches_for_passes(scene: Scene)
     assert (scene.witness.size, scene.witness.witnessed_at) == (6, START)
 
 
+@pytest.mark.slow
 def test_older_checkpoints_accepted_before_still_show_their_leaves(scene: Scene) -> None:
     """Requests in flight name the checkpoint that they were sent with, while other requests advance the custodian."""
     shown = [(b"%d" % number, scene.show(b"%d" % number)) for number in range(20)]

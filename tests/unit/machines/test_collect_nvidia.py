@@ -220,6 +220,7 @@ def unavailable(folder: Path) -> KeyquorumError:
     return caught.value
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("cc") is None, reason="no C compiler for the stand-in of NSCQ")
 def test_protected_pcie_adds_the_switches_and_zeros_are_cut_off(rims, tmp_path, monkeypatch):
     board = nvswitch.board(BINDING.gpu_nonce)

@@ -85,6 +85,7 @@ def image(tmp_path):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_the_disk_has_whole_gib_and_two_valid_partition_tables(image):
     assert (image / "disk.raw").stat().st_size == 1 << 30
     with (image / "disk.raw").open("rb") as disk:

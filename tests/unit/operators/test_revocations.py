@@ -214,6 +214,7 @@ def test_what_a_worker_showed_before_counts_before_its_lease_is_ended(
     assert error.reason is Reason.REVOKED
 
 
+@pytest.mark.slow
 async def test_a_large_document_is_verified_beside_the_releases(committee: Committee, node: Node) -> None:
     revoked = [entry("worker", f"{number:064x}") for number in range(1000)]
     document = sign_bulletin(bulletin("revocations", body(*revoked)), [committee.operator.identity])
@@ -245,6 +246,7 @@ def test_what_a_later_version_leaves_out_stays_revoked(committee: Committee, nod
     assert any("ROLLBACK" in warning for warning in node.warnings())
 
 
+@pytest.mark.slow
 def test_a_removed_file_and_a_restart_leave_it_revoked(committee: Committee, node: Node, worker: Worker) -> None:
     put(committee, 1, body(entry("hardware", HARDWARE)))
     refused(node, worker.request(), "recipient")
@@ -254,6 +256,7 @@ def test_a_removed_file_and_a_restart_leave_it_revoked(committee: Committee, nod
     assert refused(again, worker.request(), "recipient").reason is Reason.REVOKED
 
 
+@pytest.mark.slow
 def test_an_expired_document_stops_every_release(
     committee: Committee, node: Node, clock: Clock, worker: Worker
 ) -> None:
@@ -264,6 +267,7 @@ def test_an_expired_document_stops_every_release(
     assert any("revocations expired" in warning for warning in node.warnings())
 
 
+@pytest.mark.slow
 def test_effects_cut_short_by_a_full_disk_are_made_up_for_after_a_restart(
     committee: Committee, node: Node, worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -287,6 +291,7 @@ def test_effects_cut_short_by_a_full_disk_are_made_up_for_after_a_restart(
     assert lease.revoked == Reason.REVOKED
 
 
+@pytest.mark.slow
 def test_who_is_no_operator_revokes_nothing(tmp_path: Path, clock: Clock) -> None:
     built = build_committee(tmp_path, clock=clock)
     made = bulletin("revocations", body(entry("hardware", HARDWARE)))

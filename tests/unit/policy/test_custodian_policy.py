@@ -266,6 +266,7 @@ def test_a_bundle_that_does_not_fit_the_schema_leaves_the_last_good_one(
     node.gate.release(committee.owner_request())
 
 
+@pytest.mark.slow
 def test_whose_signature_counts_is_the_custodians_own_configuration(tmp_path: Path) -> None:
     committee = build_committee(tmp_path)
     lawyer = Identity.generate()

@@ -124,6 +124,7 @@ def test_the_parameter_shift_gradient_is_the_derivative() -> None:
         assert slope == pytest.approx((problem.energy(up) - problem.energy(down)) / (2 * h), abs=1e-8)
 
 
+@pytest.mark.slow
 def test_a_job_can_be_made_to_last(tmp_path: Path) -> None:
     params = load("h2_vqe", "params.json") | {"descents": 1, "seconds": 0.3}
     assert h2_vqe.run(load("h2_vqe", "hamiltonian.json"), params)["descents"] > 1

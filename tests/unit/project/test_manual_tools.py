@@ -100,6 +100,7 @@ def test_only_varying_values_may_differ():
         assert comparable(shown) != comparable(other)
 
 
+@pytest.mark.slow
 def test_a_wrong_output_or_status_fails_and_can_be_rewritten(tmp_path, monkeypatch):
     monkeypatch.setattr(readers, "FOLDER", tmp_path)
     page = tmp_path / "page.md"

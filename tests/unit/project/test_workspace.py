@@ -134,6 +134,7 @@ def _roots(package: str) -> list[Path]:
     return [init.parent for init in (ROOT / package).glob("*/__init__.py")]
 
 
+@pytest.mark.slow
 def test_source_files_that_the_docs_name_exist() -> None:
     pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").rglob("*.md")]
     named = {(page.name, path) for page in pages for path in re.findall(r"`((?:\w+/)+\w+\.py)`", page.read_text())}

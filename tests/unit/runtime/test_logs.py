@@ -7,6 +7,8 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from keyquorum_core.errors import MalformedError, Reason, failure
 
 SECRET = "the seed is 1234"
@@ -54,6 +56,7 @@ def test_our_own_errors_have_their_text_and_groups_their_members() -> None:
     assert lines[-1] == "MalformedError: DIGEST: wrong size (expected 1, got 2)"
 
 
+@pytest.mark.slow
 def test_exceptions_that_only_the_interpreter_or_a_library_notices_are_json_lines_too() -> None:
     code = f"""
 import asyncio, gc, threading

@@ -52,6 +52,7 @@ def test_a_reload_lets_the_job_end_and_never_undoes_a_stop(signals, again):
     assert ended
 
 
+@pytest.mark.slow
 def test_a_mark_stops_only_its_own_pin_and_token(tmp_path):
     wrong, right = (PinMark(tmp_path, TOKEN, pin) for pin in ("999999", "123456"))
     wrong.require_untried()

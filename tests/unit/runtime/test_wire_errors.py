@@ -96,6 +96,7 @@ def test_many_long_details_are_shortened_and_the_rest_arrives_whole(count: int) 
     assert len(shown) >= min(count, 24)
 
 
+@pytest.mark.slow
 @given(TEXT.map(lambda t: t * 10), TEXT, TEXT, st.dictionaries(TEXT, TEXT.map(lambda t: t * 5), max_size=70))
 def test_every_error_fits_into_the_metadata_that_any_release_accepts(
     message: str, next_step: str, actual: str, details: dict[str, str]

@@ -370,6 +370,7 @@ def test_a_response_that_is_none_is_refused() -> None:
         refused(Reason.MALFORMED, lambda data=data: check(data))  # type: ignore[misc]
 
 
+@pytest.mark.slow
 def test_bit_flips_in_a_response_are_refused() -> None:
     data = good()
     check(data)

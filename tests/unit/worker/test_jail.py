@@ -264,6 +264,7 @@ def test_job_reads_and_writes_its_own_folders_only(tmp_path: Path) -> None:
     assert secret.read_text() == "the worker's own"
 
 
+@pytest.mark.slow
 def test_numpy_works_in_the_jail(tmp_path: Path) -> None:
     ended, log = run(
         tmp_path,

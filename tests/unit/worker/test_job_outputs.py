@@ -64,6 +64,7 @@ def test_other_links_and_special_files_are_named_but_not_to_the_coordinator(fold
 PARTS = st.sampled_from(["a", "A", "é", "e\u0301", "x" * 200, "new\nline", "b\\c", "c:", "\udcff", "renamed"])
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(st.sets(st.lists(PARTS, min_size=1, max_size=3).map(lambda parts: "/".join(parts) + ".pt"), max_size=12))
 def test_every_file_arrives_under_some_name(names):

@@ -48,6 +48,7 @@ def template():
     assert set(children_of(os.getpid())) <= before
 
 
+@pytest.mark.slow
 def test_copies_confine_as_a_new_launcher_does(template, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(spare, "_ANSWER_SECONDS", 120)
@@ -79,6 +80,7 @@ def waiting_copy(template, monkeypatch):
     return pid
 
 
+@pytest.mark.slow
 def test_a_copy_that_was_made_ahead_runs_one_job(template, monkeypatch):
     copy = waiting_copy(template, monkeypatch)
     with monkeypatch.context() as patch:
@@ -121,6 +123,7 @@ def run_late(begun, when="early", resources=RESOURCES):
     return ended.outcome, bytes(ended.log), ended.layers
 
 
+@pytest.mark.slow
 def test_a_jail_that_was_built_ahead_confines_as_a_new_one(begun, monkeypatch):
     with monkeypatch.context() as patch:
         patch.delattr(spare, "take")

@@ -102,6 +102,7 @@ def test_log_is_cut_at_its_bound_and_says_so(folder: ScratchFolder) -> None:
     assert b"[keyquorum: log cut here, 1995000 bytes more]" in ended.log
 
 
+@pytest.mark.slow
 def test_job_past_its_time_is_ended(folder: ScratchFolder) -> None:
     ended = run(folder, "import time; print('on'); time.sleep(3600)", wall_seconds=1)
     assert ended.outcome == "timeout"
@@ -128,6 +129,7 @@ def test_entrypoint_that_is_not_there_is_refused(
     assert caught.value.reason is Reason.JOB_FAILED
 
 
+@pytest.mark.slow
 def test_executable_of_the_bundle_and_system_programs_run(folder: ScratchFolder) -> None:
     script = folder.work / "go"
     script.write_text("#!/bin/sh\necho from the bundle\n")
@@ -338,6 +340,7 @@ def test_processes_are_killed_even_if_the_search_took_all_the_time(many_children
         time.sleep(0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lists_children", [True, False])
 def test_nothing_is_left_running(folder: ScratchFolder, monkeypatch, lists_children) -> None:
     monkeypatch.setattr(processes, "_LISTS_CHILDREN", lists_children)

@@ -248,6 +248,7 @@ print(len(fuse.detached([top / "file"])), len(poll.poll(30_000)))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("platform", "said"),
     [
