@@ -23,13 +23,16 @@ __all__ = [
     "destroyed_epochs",
     "forget_backups",
     "keep_sequence",
+    "newest_backup",
     "record_backup",
+    "record_version",
     "still_contained",
     "unlisted",
 ]
 
 _SEQUENCE: Final = "backup-sequence"
 _UNLISTED: Final = "backups-unlisted"
+_FORGOTTEN: Final = "backups-forgotten"
 _SHOWN: Final = 8
 _NEXT: Final = "Find every copy with `keyquorum-custodian backup find`, and delete it."
 
@@ -79,6 +82,21 @@ def backups(keystore: Keystore) -> tuple[BackupRecord, ...]:
     return tuple(found.values())
 
 
+def record_version(keystore: Keystore) -> tuple[int, int]:
+    """It changes whenever the record does."""
+    return _meta(keystore, _SEQUENCE), _meta(keystore, _FORGOTTEN)
+
+
+def newest_backup(keystore: Keystore) -> BackupRecord | None:
+    """The last of :func:`backups`."""
+    ((sequence,),) = keystore.select("SELECT max(sequence) FROM backups")
+    rows = keystore.select("SELECT backup_id, made_at, key_id, epoch FROM backups WHERE sequence = ?", sequence)
+    if not rows:
+        return None
+    epochs = tuple((str(key_id), number(epoch)) for _, _, key_id, epoch in rows)
+    return BackupRecord(str(rows[0][0]), number(sequence), number(rows[0][1]), epochs)
+
+
 def containing(keystore: Keystore, key_id: str, epoch: int) -> tuple[int, ...]:
     """The numbers of the recorded backups that contain this epoch's seeds."""
     rows = keystore.select("SELECT sequence FROM backups WHERE key_id = ? AND epoch = ? ORDER BY 1", key_id, epoch)
@@ -101,6 +119,7 @@ def forget_backups(keystore: Keystore, backup_ids: Sequence[str], up_to: int) ->
         for backup_id in backup_ids:
             keystore.change("DELETE FROM backups WHERE backup_id = ?", backup_id)
         keystore.change("DELETE FROM backups WHERE sequence <= ?", up_to)
+        _keep(keystore, _FORGOTTEN, _meta(keystore, _FORGOTTEN) + 1)
         if up_to >= unlisted(keystore):
             _keep(keystore, _UNLISTED, 0)
     return before - len(backups(keystore))

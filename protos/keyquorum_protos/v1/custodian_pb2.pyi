@@ -554,6 +554,7 @@ class DescribeResponse(_message.Message):
     QUARANTINES_FIELD_NUMBER: _builtins.int
     POLICY_VERSION_FIELD_NUMBER: _builtins.int
     POLICY_DIGEST_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
     custodian: _builtins.str
     jurisdiction: _builtins.str
     cluster: _builtins.str
@@ -635,6 +636,10 @@ class DescribeResponse(_message.Message):
     def ends(self) -> _containers.RepeatedCompositeFieldContainer[Global___End]:
         """What ends on a date at this custodian, the earliest first. At most 256."""
 
+    @_builtins.property
+    def backup(self) -> Global___NewestBackup:
+        """Absent in earlier releases."""
+
     def __init__(
         self,
         *,
@@ -672,14 +677,47 @@ class DescribeResponse(_message.Message):
         quarantines: _builtins.int = ...,
         policy_version: _builtins.int = ...,
         policy_digest: _builtins.str = ...,
+        backup: Global___NewestBackup | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["operator_recovery", b"operator_recovery"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015
+
+@_typing.final
+class NewestBackup(_message.Message):
+    """A custodian's newest backup with seeds, by its own record."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MADE_AT_FIELD_NUMBER: _builtins.int
+    LACKS_FIELD_NUMBER: _builtins.int
+    LACKS_MORE_FIELD_NUMBER: _builtins.int
+    made_at: _builtins.int
+    """In Unix seconds. 0 if there is none."""
+    lacks_more: _builtins.bool
+    """It lacks more than these, so it counts for no epoch."""
+    @_builtins.property
+    def lacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """KEY/EPOCH of each epoch that the custodian holds, and whose seeds this backup lacks. At most 256."""
+
+    def __init__(
+        self,
+        *,
+        made_at: _builtins.int = ...,
+        lacks: _abc.Iterable[_builtins.str] | None = ...,
+        lacks_more: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lacks", b"lacks", "lacks_more", b"lacks_more", "made_at", b"made_at"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NewestBackup: _TypeAlias = NewestBackup  # noqa: Y015
 
 @_typing.final
 class End(_message.Message):

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%keyquorum_protos/v1/restoration.proto\x12\x0ckeyquorum.v1\"0\n\x0f\x44ocumentVersion\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\"\x12\n\x10\x43hallengeRequest\"\x82\x01\n\x11\x43hallengeResponse\x12\x11\n\tcustodian\x18\x01 \x01(\t\x12\r\n\x05nonce\x18\x02 \x01(\x0c\x12\x30\n\tdocuments\x18\x03 \x03(\x0b\x32\x1d.keyquorum.v1.DocumentVersion\x12\x19\n\x11testimony_version\x18\x04 \x01(\r\"s\n\x0eTestifyRequest\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\r\n\x05nonce\x18\x02 \x01(\x0c\x12\x30\n\tdocuments\x18\x03 \x03(\x0b\x32\x1d.keyquorum.v1.DocumentVersion\x12\x0f\n\x07version\x18\x04 \x01(\r\"7\n\x0fTestifyResponse\x12\x11\n\ttestimony\x18\x01 \x01(\x0c\x12\x11\n\tdocuments\x18\x02 \x03(\x0c\"E\n\x0cVouchRequest\x12\r\n\x05nonce\x18\x03 \x01(\x0c\x12\x13\n\x0btestimonies\x18\x01 \x03(\x0c\x12\x11\n\tdocuments\x18\x02 \x03(\x0c\"w\n\rVouchResponse\x12\x11\n\ttestified\x18\x01 \x03(\t\x12(\n\x07lacking\x18\x02 \x03(\x0b\x32\x17.keyquorum.v1.EpochName\x12)\n\x08withheld\x18\x03 \x03(\x0b\x32\x17.keyquorum.v1.EpochName\"*\n\tEpochName\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"#\n\rBackupRequest\x12\x12\n\nrecipients\x18\x01 \x03(\x0c\"\x1b\n\x0b\x42\x61\x63kupPiece\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\x14\n\x12ListBackupsRequest\"~\n\x13ListBackupsResponse\x12)\n\x07\x62\x61\x63kups\x18\x01 \x03(\x0b\x32\x18.keyquorum.v1.MadeBackup\x12\x10\n\x08unlisted\x18\x02 \x01(\x04\x12*\n\tdestroyed\x18\x03 \x03(\x0b\x32\x17.keyquorum.v1.EpochName\"k\n\nMadeBackup\x12\x11\n\tbackup_id\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x04\x12\x0f\n\x07made_at\x18\x03 \x01(\x04\x12\'\n\x06\x65pochs\x18\x04 \x03(\x0b\x32\x17.keyquorum.v1.EpochName\"9\n\x14\x46orgetBackupsRequest\x12\x12\n\nbackup_ids\x18\x01 \x03(\t\x12\r\n\x05up_to\x18\x02 \x01(\x04\"*\n\x15\x46orgetBackupsResponse\x12\x11\n\tforgotten\x18\x01 \x01(\r2\xe5\x01\n\x0bRestoration\x12L\n\tChallenge\x12\x1e.keyquorum.v1.ChallengeRequest\x1a\x1f.keyquorum.v1.ChallengeResponse\x12\x46\n\x07Testify\x12\x1c.keyquorum.v1.TestifyRequest\x1a\x1d.keyquorum.v1.TestifyResponse\x12@\n\x05Vouch\x12\x1a.keyquorum.v1.VouchRequest\x1a\x1b.keyquorum.v1.VouchResponse2\xeb\x01\n\x07\x42\x61\x63kups\x12@\n\x04Make\x12\x1b.keyquorum.v1.BackupRequest\x1a\x19.keyquorum.v1.BackupPiece0\x01\x12K\n\x04List\x12 .keyquorum.v1.ListBackupsRequest\x1a!.keyquorum.v1.ListBackupsResponse\x12Q\n\x06\x46orget\x12\".keyquorum.v1.ForgetBackupsRequest\x1a#.keyquorum.v1.ForgetBackupsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%keyquorum_protos/v1/restoration.proto\x12\x0ckeyquorum.v1\"0\n\x0f\x44ocumentVersion\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x04\"\x12\n\x10\x43hallengeRequest\"\x82\x01\n\x11\x43hallengeResponse\x12\x11\n\tcustodian\x18\x01 \x01(\t\x12\r\n\x05nonce\x18\x02 \x01(\x0c\x12\x30\n\tdocuments\x18\x03 \x03(\x0b\x32\x1d.keyquorum.v1.DocumentVersion\x12\x19\n\x11testimony_version\x18\x04 \x01(\r\"s\n\x0eTestifyRequest\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\r\n\x05nonce\x18\x02 \x01(\x0c\x12\x30\n\tdocuments\x18\x03 \x03(\x0b\x32\x1d.keyquorum.v1.DocumentVersion\x12\x0f\n\x07version\x18\x04 \x01(\r\"7\n\x0fTestifyResponse\x12\x11\n\ttestimony\x18\x01 \x01(\x0c\x12\x11\n\tdocuments\x18\x02 \x03(\x0c\"W\n\x0cVouchRequest\x12\r\n\x05nonce\x18\x03 \x01(\x0c\x12\x13\n\x0btestimonies\x18\x01 \x03(\x0c\x12\x11\n\tdocuments\x18\x02 \x03(\x0c\x12\x10\n\x08\x63osigned\x18\x04 \x01(\x0c\"w\n\rVouchResponse\x12\x11\n\ttestified\x18\x01 \x03(\t\x12(\n\x07lacking\x18\x02 \x03(\x0b\x32\x17.keyquorum.v1.EpochName\x12)\n\x08withheld\x18\x03 \x03(\x0b\x32\x17.keyquorum.v1.EpochName\"*\n\tEpochName\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"#\n\rBackupRequest\x12\x12\n\nrecipients\x18\x01 \x03(\x0c\"\x1b\n\x0b\x42\x61\x63kupPiece\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\x14\n\x12ListBackupsRequest\"~\n\x13ListBackupsResponse\x12)\n\x07\x62\x61\x63kups\x18\x01 \x03(\x0b\x32\x18.keyquorum.v1.MadeBackup\x12\x10\n\x08unlisted\x18\x02 \x01(\x04\x12*\n\tdestroyed\x18\x03 \x03(\x0b\x32\x17.keyquorum.v1.EpochName\"k\n\nMadeBackup\x12\x11\n\tbackup_id\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x04\x12\x0f\n\x07made_at\x18\x03 \x01(\x04\x12\'\n\x06\x65pochs\x18\x04 \x03(\x0b\x32\x17.keyquorum.v1.EpochName\"9\n\x14\x46orgetBackupsRequest\x12\x12\n\nbackup_ids\x18\x01 \x03(\t\x12\r\n\x05up_to\x18\x02 \x01(\x04\"*\n\x15\x46orgetBackupsResponse\x12\x11\n\tforgotten\x18\x01 \x01(\r2\xe5\x01\n\x0bRestoration\x12L\n\tChallenge\x12\x1e.keyquorum.v1.ChallengeRequest\x1a\x1f.keyquorum.v1.ChallengeResponse\x12\x46\n\x07Testify\x12\x1c.keyquorum.v1.TestifyRequest\x1a\x1d.keyquorum.v1.TestifyResponse\x12@\n\x05Vouch\x12\x1a.keyquorum.v1.VouchRequest\x1a\x1b.keyquorum.v1.VouchResponse2\xeb\x01\n\x07\x42\x61\x63kups\x12@\n\x04Make\x12\x1b.keyquorum.v1.BackupRequest\x1a\x19.keyquorum.v1.BackupPiece0\x01\x12K\n\x04List\x12 .keyquorum.v1.ListBackupsRequest\x1a!.keyquorum.v1.ListBackupsResponse\x12Q\n\x06\x46orget\x12\".keyquorum.v1.ForgetBackupsRequest\x1a#.keyquorum.v1.ForgetBackupsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,27 +42,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TESTIFYRESPONSE']._serialized_start=375
   _globals['_TESTIFYRESPONSE']._serialized_end=430
   _globals['_VOUCHREQUEST']._serialized_start=432
-  _globals['_VOUCHREQUEST']._serialized_end=501
-  _globals['_VOUCHRESPONSE']._serialized_start=503
-  _globals['_VOUCHRESPONSE']._serialized_end=622
-  _globals['_EPOCHNAME']._serialized_start=624
-  _globals['_EPOCHNAME']._serialized_end=666
-  _globals['_BACKUPREQUEST']._serialized_start=668
-  _globals['_BACKUPREQUEST']._serialized_end=703
-  _globals['_BACKUPPIECE']._serialized_start=705
-  _globals['_BACKUPPIECE']._serialized_end=732
-  _globals['_LISTBACKUPSREQUEST']._serialized_start=734
-  _globals['_LISTBACKUPSREQUEST']._serialized_end=754
-  _globals['_LISTBACKUPSRESPONSE']._serialized_start=756
-  _globals['_LISTBACKUPSRESPONSE']._serialized_end=882
-  _globals['_MADEBACKUP']._serialized_start=884
-  _globals['_MADEBACKUP']._serialized_end=991
-  _globals['_FORGETBACKUPSREQUEST']._serialized_start=993
-  _globals['_FORGETBACKUPSREQUEST']._serialized_end=1050
-  _globals['_FORGETBACKUPSRESPONSE']._serialized_start=1052
-  _globals['_FORGETBACKUPSRESPONSE']._serialized_end=1094
-  _globals['_RESTORATION']._serialized_start=1097
-  _globals['_RESTORATION']._serialized_end=1326
-  _globals['_BACKUPS']._serialized_start=1329
-  _globals['_BACKUPS']._serialized_end=1564
+  _globals['_VOUCHREQUEST']._serialized_end=519
+  _globals['_VOUCHRESPONSE']._serialized_start=521
+  _globals['_VOUCHRESPONSE']._serialized_end=640
+  _globals['_EPOCHNAME']._serialized_start=642
+  _globals['_EPOCHNAME']._serialized_end=684
+  _globals['_BACKUPREQUEST']._serialized_start=686
+  _globals['_BACKUPREQUEST']._serialized_end=721
+  _globals['_BACKUPPIECE']._serialized_start=723
+  _globals['_BACKUPPIECE']._serialized_end=750
+  _globals['_LISTBACKUPSREQUEST']._serialized_start=752
+  _globals['_LISTBACKUPSREQUEST']._serialized_end=772
+  _globals['_LISTBACKUPSRESPONSE']._serialized_start=774
+  _globals['_LISTBACKUPSRESPONSE']._serialized_end=900
+  _globals['_MADEBACKUP']._serialized_start=902
+  _globals['_MADEBACKUP']._serialized_end=1009
+  _globals['_FORGETBACKUPSREQUEST']._serialized_start=1011
+  _globals['_FORGETBACKUPSREQUEST']._serialized_end=1068
+  _globals['_FORGETBACKUPSRESPONSE']._serialized_start=1070
+  _globals['_FORGETBACKUPSRESPONSE']._serialized_end=1112
+  _globals['_RESTORATION']._serialized_start=1115
+  _globals['_RESTORATION']._serialized_end=1344
+  _globals['_BACKUPS']._serialized_start=1347
+  _globals['_BACKUPS']._serialized_end=1582
 # @@protoc_insertion_point(module_scope)

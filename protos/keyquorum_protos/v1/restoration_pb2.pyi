@@ -154,8 +154,11 @@ class VouchRequest(_message.Message):
     NONCE_FIELD_NUMBER: _builtins.int
     TESTIMONIES_FIELD_NUMBER: _builtins.int
     DOCUMENTS_FIELD_NUMBER: _builtins.int
+    COSIGNED_FIELD_NUMBER: _builtins.int
     nonce: _builtins.bytes
     """The nonce of the challenge."""
+    cosigned: _builtins.bytes
+    """The newest checkpoint that a quorum has cosigned, as a signed note. It dates the ledger for the custodian's admin."""
     @_builtins.property
     def testimonies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -168,10 +171,11 @@ class VouchRequest(_message.Message):
         nonce: _builtins.bytes = ...,
         testimonies: _abc.Iterable[_builtins.bytes] | None = ...,
         documents: _abc.Iterable[_builtins.bytes] | None = ...,
+        cosigned: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["documents", b"documents", "nonce", b"nonce", "testimonies", b"testimonies"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cosigned", b"cosigned", "documents", b"documents", "nonce", b"nonce", "testimonies", b"testimonies"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -497,3 +497,29 @@ async def test_a_custodian_that_is_away_may_have_the_newest_revocations(world: W
         coordinator.change = change
         status = await client.status()
     assert texts(status)["revocations"] == "version 2 may not have reached ch-1"
+
+
+@pytest.mark.parametrize(
+    ("third", "is_covered"),
+    [({}, True), ({"lacks": ["demo/2"]}, True), ({"lacks": ["demo/1"]}, False), ({"lacks_more": True}, False)],
+)
+async def test_an_epoch_is_covered_only_by_the_backups_of_a_quorum(world, tmp_path, third, is_covered):
+    made_at = int(time.time()) - 3 * 3600
+
+    def change(message):
+        for name, more in (("ch-1", {}), ("de-1", {}), ("is-1", third)):
+            custodian(message, name).described.backup.CopyFrom(custodian_pb.NewestBackup(made_at=made_at, **more))
+        custodian(message, "fr-1").described.backup.SetInParent()
+
+    async with cluster(world, tmp_path) as (coordinator, client):
+        coordinator.change = change
+        status = await client.status()
+    backups = status.as_dict()["backups"]
+    assert backups["covered"] is is_covered
+    assert backups["uncovered"] == ([] if is_covered else [{"key_id": "demo", "epoch": 1}])
+    assert backups["custodians"]["ch-1"] == {"made_at": made_at, "age_seconds": status.now - made_at}
+    console = Console(file=io.StringIO(), width=120)
+    console.print(view(status))
+    text = console.file.getvalue()
+    assert "backups: ch-1 3 h ago, de-1 3 h ago, de-2 unknown, fr-1 never, is-1 3 h ago" in text
+    assert ("No quorum has a backup of demo epoch 1." in text) is not is_covered

@@ -6,6 +6,7 @@
 - ``stated``: what custodians have signed about their health and epochs
 - ``verified``: remembers verified certificates for the next status
 - ``workers``: the state of workers
+- ``backups``: whether the custodians' backups cover every epoch
 - ``erasures``: when retired epochs are erased, and what depends on them
 - ``prospects``: whether each key, classification, data set, grant and service would work
 - ``calendar``: the calendar as an iCalendar file

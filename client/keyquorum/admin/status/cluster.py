@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
+from keyquorum.admin.status.backups import BackupHealth, backup_health
 from keyquorum.admin.status.ends import calendar_of
 from keyquorum.admin.status.findings import Finding, find, outlook_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
@@ -137,6 +138,11 @@ class ClusterStatus:
         return not any(each.critical for each in self.findings)
 
     @property
+    def backups(self) -> BackupHealth:
+        """The age of each custodian's backup, and whether the backups of a quorum cover every epoch in use."""
+        return backup_health(self.custodians, self.keys)
+
+    @property
     def jurisdictions(self) -> Mapping[str, tuple[CustodianHealth, ...]]:
         """The custodians of each jurisdiction."""
         out: dict[str, list[CustodianHealth]] = {}
@@ -174,6 +180,7 @@ class ClusterStatus:
             "keys": [each.as_dict() for each in self.keys],
             "ceremonies": [each.as_dict() for each in self.ceremonies],
             "ledger": self.ledger.as_dict(),
+            "backups": self.backups.as_dict(self.now),
             "drills": [each.as_dict() for each in self.drills],
             "unconfirmed": {
                 "keys": [each.as_dict() for each in self.unconfirmed],

@@ -26,6 +26,7 @@ __all__ = [
 ]
 
 _PAUSED = "paused after repeated failures"
+_MAX_LACKING = 256
 _FRESH_SECONDS = 25  # the coordinator asks each custodian for its state every 10 s
 
 
@@ -96,6 +97,16 @@ class CustodianHealth:
     policy_version: int = 0
     policy_digest: str = ""
     """The SHA-256 of the policy bundle that it uses. Empty if it has none, or runs an older release."""
+    backup_at: int | None = None
+    """When it made its newest backup with seeds. 0 for never, and None if it has not said."""
+    backup_lacks: tuple[str, ...] | None = None
+    """``KEY/EPOCH`` of its epochs that are not in that backup. None if there is no backup, or it lacks too many."""
+
+    def has_backup_of(self, key_id: str, epoch: int) -> bool:
+        """Whether its newest backup has its seeds of this epoch."""
+        if self.backup_lacks is None or (key_id, epoch) not in self.holds:
+            return False
+        return f"{key_id}/{epoch}" not in self.backup_lacks
 
     @property
     def why_in_words(self) -> str:
@@ -161,7 +172,15 @@ def custodian_health(entry: RosterCustodian, said: pb.CustodianStatus | None, no
         quarantines=described.quarantines,
         policy_version=described.policy_version,
         policy_digest=described.policy_digest[:64],
+        backup_at=described.backup.made_at if described.HasField("backup") else None,
+        backup_lacks=_backup_lacks(described.backup),
     )
+
+
+def _backup_lacks(backup: custodian_pb2.NewestBackup) -> tuple[str, ...] | None:
+    if not backup.made_at or backup.lacks_more or len(backup.lacks) > _MAX_LACKING:
+        return None
+    return tuple(name[:96] for name in backup.lacks)
 
 
 def _recovery(described: custodian_pb2.DescribeResponse) -> OperatorRecovery:

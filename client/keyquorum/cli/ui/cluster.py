@@ -14,6 +14,7 @@ from rich.text import Text
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
+from keyquorum.data.uses import some_of
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.terminal.folding import folded_to
@@ -117,6 +118,7 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
     if status.worker_counts:
         counts = [f"{count} {_inline(state)}" for state, count in sorted(status.worker_counts.items())]
         yield Text.assemble((f"workers{star}: ", "bold"), ", ".join(counts))
+    yield from _backups(status, star)
     if status.drills:
         passed = [f"{_inline(each.kind)} {_ago(status.now, each.last_passed)}" for each in status.drills]
         yield Text.assemble((f"last passed drills{star}: ", "bold"), ", ".join(passed))
@@ -131,6 +133,17 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
         yield Text(f"{lead} promises do not hold yet:", style="yellow")
         yield from (Text(f"  {each}") for each in status.not_promised)
     yield Group(Text(_SIGNED if status.verified else _SOURCES, style="dim"))  # no bars: it quotes no one
+
+
+def _backups(status: ClusterStatus, star: str) -> Iterator[Text]:
+    backups = status.backups
+    ages = [f"{name} {'unknown' if at is None else _ago(status.now, at)}" for name, at in backups.made_at.items()]
+    yield Text.assemble((f"backups{'' if backups.verified else star}: ", "bold"), ", ".join(ages))
+    if backups.covered:
+        yield Text("  The backups of a quorum cover every epoch in use.", style="green")
+        return
+    epochs = some_of([f"{_inline(key_id)} epoch {epoch}" for key_id, epoch in backups.uncovered])
+    yield Text(f"  No quorum has a backup of {epochs}.", style="yellow")
 
 
 def _merged(status: ClusterStatus) -> Iterator[Finding]:

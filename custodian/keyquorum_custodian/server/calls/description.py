@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections.abc import Iterable
+from typing import Final
 
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -19,6 +20,7 @@ from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__
+from keyquorum_custodian.backup.records import newest_backup, record_version
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.outlook import ends as outlook
@@ -28,6 +30,8 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import EpochList
 
 __all__ = ["Description"]
+
+_MAX_LACKING: Final = 256
 
 
 class Description:
@@ -39,6 +43,7 @@ class Description:
         self._version = -1
         self._keys: list[pb.KeyEpoch] = []
         self._listed: tuple[object, str, bytes] = None, "", b""
+        self._backup: tuple[object, pb.NewestBackup] = None, pb.NewestBackup()
 
     def attachments(self) -> tuple[bytes, str, bytes]:
         """What a statement about the status covers: the description without keys, and the digest and the bytes of the
@@ -49,7 +54,7 @@ class Description:
         if self._listed[0] != version:
             data = _epoch_list(node).SerializeToString()
             self._listed = version, hashlib.sha256(data).hexdigest(), data
-        return _describe(node, (), "").SerializeToString(), *self._listed[1:]
+        return _describe(node, (), "", self._newest_backup()).SerializeToString(), *self._listed[1:]
 
     def describe(self, known: str = "") -> pb.DescribeResponse:
         """Describe the custodian as it is now. ``known`` is the ``keys_digest`` that the caller has."""
@@ -68,7 +73,22 @@ class Description:
                 for held in self._node.epochs.all()
             ]
         digest = f"{self._process}-{self._version}"
-        return _describe(self._node, self._keys if known != digest else (), digest)
+        return _describe(self._node, self._keys if known != digest else (), digest, self._newest_backup())
+
+    def _newest_backup(self) -> pb.NewestBackup:
+        version = self._node.epochs.version, record_version(self._node.keystore)
+        if self._backup[0] != version:
+            self._backup = version, _newest_backup(self._node)
+        return self._backup[1]
+
+
+def _newest_backup(node: Node) -> pb.NewestBackup:
+    backup = newest_backup(node.keystore)
+    if backup is None:
+        return pb.NewestBackup()
+    held = {(epoch.key_id, epoch.epoch) for epoch in node.epochs.all() if not epoch.policy.canary}
+    lacking = [f"{key_id}/{epoch}" for key_id, epoch in sorted(held.difference(backup.epochs))]
+    return pb.NewestBackup(made_at=backup.made_at, lacks=lacking[:_MAX_LACKING], lacks_more=len(lacking) > _MAX_LACKING)
 
 
 def _lacking(node: Node) -> list[str]:
@@ -112,7 +132,7 @@ def _epoch_list(node: Node) -> EpochList:
     return message
 
 
-def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str) -> pb.DescribeResponse:
+def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str, backup: pb.NewestBackup) -> pb.DescribeResponse:
     revoked, announced = node.bulletins.accepted(REVOCATIONS), node.operator_recovery.announced
     inventory = node.bulletins.last(INVENTORY)
     policy = node.bulletins.accepted(node.bulletins.kind_of(POLICY_KIND))
@@ -148,6 +168,7 @@ def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str) -> pb.Descri
         policy_version=policy.version if policy is not None else 0,
         policy_digest=policy.digest if policy is not None else "",
         card=node.offer,
+        backup=backup,
         unheard=node.restore_state.unheard,
         ledger_warnings=node.ledger_warnings(),
         operator_recovery=state_message(announced) if announced is not None else None,
