@@ -90,6 +90,7 @@ from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
 from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest
 from keyquorum_coordinator.ledger.restoring.recovery import Recovery
+from keyquorum_coordinator.ledger.restoring.succeeding import begin_as_successor
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.setup import check_log_key, open_log
 from keyquorum_coordinator.ledger.team_ends import TeamEnds
@@ -462,7 +463,7 @@ class CoordinatorServer:
             await self._logins.start()
         self.address = f"{self.config.listen.rpartition(':')[0]}:{port}"
         loops = [
-            keep_running(self.confirmation.run),
+            keep_running(self._open_ledger),
             keep_running(self.witnesses.run),
             keep_running(self.independent.run),
             keep_running(self.outbox.run),
@@ -483,6 +484,10 @@ class CoordinatorServer:
             keep_running(self._resume),
         ]
         self._tasks = [asyncio.create_task(each) for each in loops]
+
+    async def _open_ledger(self) -> None:
+        await begin_as_successor(self.config, self.sequencer, self.fanout, self._clock)
+        await self.confirmation.run()
 
     def _roster_leaf(self) -> RosterInUse:
         roster = self._trust.roster

@@ -10,11 +10,14 @@ from contextlib import aclosing, contextmanager
 from pathlib import Path
 from typing import Final
 
+from sqlalchemy.orm import Session
+
 from keyquorum_coordinator.board.service import listening
 from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.config import load_config, load_trust
 from keyquorum_coordinator.jobs.policy import install_document
 from keyquorum_coordinator.server import CoordinatorServer, serve
+from keyquorum_coordinator.storage.rosters import keep_roster
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import CEREMONY, COORDINATORS_POLICY, MEMBERS, Document
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -84,6 +87,9 @@ class _Delivery:
 
     async def until_next_roster(self, server: CoordinatorServer) -> None:
         done: set[bytes] = set()
+        if self._board.is_successor:
+            with self._reported("earlier rosters"):
+                await server.database.write(self._keep_rosters)
         while not await asyncio.to_thread(self._install_roster):
             newest = self._board.register.roster
             if newest is not None and newest.version > self._served and self._on_disk() == newest.version:
@@ -113,6 +119,12 @@ class _Delivery:
                     done.add(held)
             while self._board.register is register:
                 await self._step()
+
+    def _keep_rosters(self, session: Session) -> None:
+        """A successor has served none of the earlier rosters. It needs them to verify the keys of their time."""
+        for each in self._board.register.chain:
+            if each.version < self._served:
+                keep_roster(session, each.roster, each.verified([each.roster]).envelope)
 
     async def _deliver(self, document: Document, server: CoordinatorServer) -> None:
         if document.cluster_id and document.kind != "revocations":

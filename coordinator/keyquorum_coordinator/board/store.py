@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import hmac
 import json
@@ -47,12 +48,15 @@ _LAST_LIST: Final = "members-version"
 _CERTIFIED: Final = "certified"
 """A folder with each name's last certificate, after the digest of its request. It outlasts joining.db."""
 _LISTED: Final = "list of members"
+_OFFERED: Final = "offered rosters"
 _SENDERS: Final = "senders of requests"
 _NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. You keep your words."
 
 
-def create_board(config: CoordinatorConfig, address: str, listen: str) -> None:
-    """Gives a coordinator a board at ``listen``. Others reach the coordinator at ``address``."""
+def create_board(config: CoordinatorConfig, address: str, listen: str, *, is_successor: bool = False) -> None:
+    """Gives a coordinator a board at ``listen``. Others reach the coordinator at ``address``.
+
+    ``is_successor`` says that it replaces a lost coordinator."""
     host = address.rpartition(":")[0]
     identity = self_signed(*BOARD_NAME, now=int(time.time()) - 86400, days=36500)
     JoiningStore(config.directory).note(
@@ -68,7 +72,7 @@ def create_board(config: CoordinatorConfig, address: str, listen: str) -> None:
     }
     pin = pin_of(ssl.PEM_cert_to_DER_cert(identity.certificate.decode()))
     link = Link(f"{host}:{listen.rpartition(':')[2]}", config.cluster, pin, bytes(20))
-    make_request(config.directory, link, "coordinator", config.name, parts)
+    make_request(config.directory, link, "coordinator", config.name, parts, is_successor=is_successor)
 
 
 def withdraw_ticket(config: CoordinatorConfig, name: str) -> None:
@@ -128,7 +132,7 @@ class Board:
 
     def withdraw_links(self) -> None:
         """Ends all earlier links, and removes the requests that were not admitted."""
-        self.memory.note(secret=secrets.token_bytes(32))
+        self.memory.note(secret=secrets.token_bytes(32), **{_OFFERED: b""})
         self._keep_refusals(self.memory.learn(strangers=True))
         self.memory.learn(keep=self.members())
 
@@ -157,6 +161,8 @@ class Board:
                 self._charge_request(posted, BoardPass(ticket=ticket, invitation=invitation))
             else:
                 self._require_room(posted)
+                if posted.kind == ROSTER and self._awaits_rosters():
+                    self._keep_offered(posted)
                 posted = self._verified(posted)
                 self._require_quota(posted)
                 item = posted.envelope
@@ -172,6 +178,37 @@ class Board:
                 )
             if isinstance(posted, JoinRequest):  # the note outlasts `link --replace`, which removes the request
                 self.memory.note(**{f"ticket {posted.ticket}": posted.digest.encode()})
+
+    @property
+    def is_successor(self) -> bool:
+        """Whether this coordinator replaces a lost one."""
+        return self.memory.request.ticket == Link.parse(self.memory.get("link").decode()).successors_ticket
+
+    def offered_rosters(self) -> list[bytes]:
+        """The rosters that callers have shown a successor before it had any. NOT VERIFIED: an operator's words select
+        the true ones."""
+        return [base64.b64decode(line) for line in self.memory.get(_OFFERED).splitlines()]
+
+    def begin_with(self, digest: str) -> None:
+        """Takes the offered rosters that lead to the one with this digest, which the sponsor's words cover."""
+        offered = self.offered_rosters()
+        # After a recovery of the operators, the chain has a gap. The words vouch for its last roster.
+        if not self.learn(*offered).chain:
+            copies = [each for each in map(Document.peek, offered) if each.digest == digest]
+            self.memory.learn(installed=copies[0].verified([copies[0].roster], copies).envelope, strangers=True)
+        self.memory.note(**{_OFFERED: b""})
+
+    def _awaits_rosters(self) -> bool:
+        return not self.register.chain and self.is_successor
+
+    def _keep_offered(self, roster: Document) -> None:
+        lines = self.memory.get(_OFFERED).splitlines()
+        line = base64.b64encode(roster.envelope)
+        if line in lines:
+            return
+        if sum(map(len, lines)) + len(line) > _REQUEST_BYTES:
+            raise _full()
+        self.memory.note(**{_OFFERED: b"\n".join([*lines, line])})
 
     def certify(self, caller: BoardPass) -> bytes:
         """Each request gets one certificate. So a stolen ticket cannot replace a certificate that was withdrawn."""

@@ -6,6 +6,7 @@ import fcntl
 import json
 import os
 import re
+import secrets
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -52,6 +53,9 @@ def start(
     ] = False,
     no_start: Annotated[bool, typer.Option("--no-start", help="Print the link and exit. Run `serve` later.")] = False,
     blocks_listen: BlocksListen = "",
+    is_successor: Annotated[
+        bool, typer.Option("--replace", help="Take the place of a lost coordinator. Give its --store, if that is left.")
+    ] = False,
 ) -> None:
     """Set up a coordinator, print the link with which the others join, and serve.
 
@@ -63,6 +67,8 @@ def start(
     from keyquorum_coordinator.board.store import create_board
     from keyquorum_coordinator.cli.init import blocks_address, initialise, with_free_port
     from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
+    from keyquorum_coordinator.ledger.signing_key import load_log_key, log_origin
+    from keyquorum_core.ledger.log_keys import LogSigner
     from keyquorum_runtime.joining.member import check_same, listen_for
     from keyquorum_runtime.joining.memory import JoiningStore
 
@@ -75,17 +81,28 @@ def start(
         if not (directory / CONFIG_NAME).exists():
             ledger = ledger_listen or f"{host}:7480"
             new = CoordinatorConfig(directory.absolute(), "main", cluster, listen, metrics_listen, ledger_listen=ledger)
-            if blocks_listen or not store:
+            if blocks_listen or not store or (is_successor and store.startswith("file:")):
                 new = replace(new, blocks_listen=blocks_address(blocks_listen, listen))
-            initialise(replace(new, workloads_listen=workloads_listen, **places), now=int(time.time()))
+            new = replace(new, workloads_listen=workloads_listen, **places)
+            signer = None
+            if is_successor:
+                # Custodians take no origin twice, and the store still has the tiles of earlier logs.
+                number = 10**8 + secrets.randbelow(8 * 10**8)
+                signer = LogSigner.generate(f"{log_origin(cluster)}-{number}")
+                new = replace(new, ledger_tiles=f"{new.ledger_tiles}-{number}")
+            initialise(new, now=int(time.time()), signer=signer)
         config, memory = load_config(directory), JoiningStore(directory)
         check_same(directory, config.cluster, cluster)
-        for name, place in places.items():
-            if getattr(config, name) != place:  # neither is shown, because a URL can contain a password
+        if is_successor and load_log_key(config.path(config.log_key)).origin == log_origin(cluster):
+            raise StateError(
+                Reason.EXISTS, f"{directory} was set up without --replace", next_step="Choose a new folder for --dir."
+            )
+        for name in sorted(places.keys() & {"database", "store"}):  # a new log gets places of its own
+            if getattr(config, name) != places[name]:  # neither is shown, because a URL can contain a password
                 next_step = f"Repeat the first command, or move the data and then edit {CONFIG_NAME}."
                 raise StateError(Reason.EXISTS, f"{directory} was set up with another {name}", next_step=next_step)
         if first := not memory.begun:
-            create_board(config, address, board_listen)
+            create_board(config, address, board_listen, is_successor=is_successor)
         if update:
             move_board(config, address)
         elif not has_address(memory, address):
@@ -175,8 +192,16 @@ def trust(
 
     with refusals():
         board = Board(load_config(directory))
-        found = board.register.find_sponsor(parse_words(words, "the operator"), board.memory.asked_at)
+        offered = board.offered_rosters()
+        shown = board.memory.peek(offered) if offered else board.register
+        found = shown.find_sponsor(parse_words(words, "the operator"), board.memory.asked_at)
         sponsor = found.request
+        if board.is_successor and not found.roster:
+            raise StateError(
+                Reason.STALE,
+                "these words cover no roster",
+                next_step="An operator runs `keyquorum join` with this link, and reads you the words that it shows.",
+            )
         if board.register.roster is not None and board.memory.sponsor != sponsor:
             raise StateError(Reason.STATE, "this coordinator has a roster already. Only its operators can change it")
         known = {each.digest for each in board.register.history()}
@@ -184,4 +209,6 @@ def trust(
             raise StateError(Reason.STATE, "these words are of a roster that this coordinator does not serve")
         board.memory.trust(sponsor, found.roster)
         board.memory.note(unreached=b"")  # its chain is empty, or has that roster
+        if offered and not known:
+            board.begin_with(found.roster)
         typer.echo(f"This coordinator will serve the roster that {sponsor} signs.")

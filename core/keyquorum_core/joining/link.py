@@ -32,6 +32,11 @@ class Link:
     pin: bytes
     invitation: bytes = field(repr=False)
 
+    @property
+    def successors_ticket(self) -> str:
+        """The ``ticket`` of a coordinator that replaces a lost one and has this board. No secret has this digest."""
+        return (self.pin + bytes(16)).hex()
+
     def encode(self) -> str:
         check = H("keyquorum/v1/link", self.address.encode(), self.cluster.encode(), self.pin, self.invitation)[:4]
         code = base64.b32encode(self.pin + self.invitation + check).decode().lower()

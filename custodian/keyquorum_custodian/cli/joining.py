@@ -64,6 +64,9 @@ def join(
 
     You can repeat the command: an existing custodian keeps its keys and its
     configuration. For officers' shares, run `init` first.
+
+    With the link of a coordinator that replaces a lost one, it moves the
+    custodian there. A running custodian keeps running.
     """
     from keyquorum_core.operators.enrolment import open_card
     from keyquorum_core.operators.roster_entries import NO_ADDRESS
@@ -79,10 +82,17 @@ def join(
     from keyquorum_runtime.joining.install import content_of
     from keyquorum_runtime.joining.member import check_same, listen_for, make_request, open_link
     from keyquorum_runtime.joining.moving import coordinator_address, look_for_move
+    from keyquorum_runtime.joining.successor import find_successor
     from keyquorum_runtime.system.process import harden
 
     with refusals():
         harden()
+        if successor := find_successor(link, directory):
+            from keyquorum_custodian.cli.successor import move_to
+
+            check_same(directory, load_config(directory).id, custodian_id)
+            if move_to(successor, directory):
+                return
         default = "" if address == NO_ADDRESS else listen_for(address) if update or not listen else listen
         found, secret = open_link(link, directory, "custodian", custodian_id), None
         if not (directory / CONFIG_NAME).exists():

@@ -384,6 +384,7 @@ async def serve(node: Node | SealedNode, announce: Callable[[str], None]) -> boo
             if isinstance(node, Node) and reopen.is_set() and not (stop.is_set() or server.changed.is_set()):
                 reopen.clear()
                 node.epochs.wipe()
+                config = _with_present_coordinator(config)
                 following = assemble(config, node.keystore, node.clock)  # the keystore stays open
             if following is None:
                 node.close()
@@ -401,6 +402,14 @@ def _server_for(node: Node | SealedNode, new_roster: Callable[[], object]) -> Cu
     from keyquorum_custodian.server.sealed import SealedServer
 
     return SealedServer(node)
+
+
+def _with_present_coordinator(config: CustodianConfig) -> CustodianConfig:
+    """A new roster can name a new coordinator, whose address ``join`` has written to custodian.toml."""
+    with contextlib.suppress(KeyquorumError):  # a mistake in the file must not end the process, and so seal it
+        if config.connect_to and (addresses := load_config(config.directory).connect_to):
+            return dataclasses.replace(config, connect_to=addresses)
+    return config
 
 
 def _reloaded(node: Node | SealedNode) -> CustodianConfig:

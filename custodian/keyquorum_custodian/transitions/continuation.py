@@ -31,7 +31,10 @@ from keyquorum_custodian.transitions.kept import Kept
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_custodian.trust.approvals import Approvals
 
-__all__ = ["NewLog"]
+__all__ = ["NOT_READ", "REFUSED", "NewLog"]
+
+NOT_READ: Final = "the roster names a new ledger, which this custodian has not read yet"
+REFUSED: Final = "THE NEW LEDGER IS REFUSED"
 
 _EARLIER: Final = """
 SELECT log, coalesce(accepted, 0) FROM ledgers LEFT JOIN accepted_logs USING (log)
@@ -143,12 +146,14 @@ class NewLog:
         raise RefusedError(Reason.LEDGER_UNWITNESSED, _DIFFERS, actual=problem, next_step=_CONTINUE_AGAIN)
 
     def warnings(self) -> list[str]:
-        if self.accepted or not self._problems:
+        if self.accepted:
             return self._kept.warnings(int(self._clock()))
+        if not self._problems:
+            return [NOT_READ, *self._kept.warnings(int(self._clock()))]
         if self._problems[0] in (_LACKS_DECIDED, _OLD_ORIGIN):
-            return [f"THE NEW LEDGER IS REFUSED: {self._problems[0]}. {_CONTINUE_AGAIN}"]
+            return [f"{REFUSED}: {self._problems[0]}. {_CONTINUE_AGAIN}"]
         return [
-            f"THE NEW LEDGER IS REFUSED: {self._problems[0]}. This custodian cosigns and releases nothing until you"
+            f"{REFUSED}: {self._problems[0]}. This custodian cosigns and releases nothing until you"
             f" approve request {self._requests.open}; see docs/guides/coordinator/ledger.md."
         ]
 

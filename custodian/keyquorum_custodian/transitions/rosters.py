@@ -93,8 +93,21 @@ class Rosters:
         self._memory = JoiningStore(config.directory)
         self._passed_on = 0
         self._refused = ""
+        self._keep_installed()
         changes.offers.append(self._offers)
         changes.held_back.append(lambda: [self._newer.digest] if self._newer else [])
+
+    def _keep_installed(self) -> None:
+        """The admin may replace the roster before any ledger has it. Without it, all later ones would be void."""
+        config = self._config
+        copy = config.path(config.rosters) / f"{self._roster.version}.json"
+        if not self._roster.first_roster or copy.exists() or self._changes.index_of(self._roster.digest) is not None:
+            return
+        with suppress(KeyquorumError):  # the folder can be read-only
+            envelope = content_of(config.path(config.roster))
+            if peek_roster(envelope).digest == self._roster.digest:
+                make_folder(copy.parent)
+                replace_file(copy, envelope)
 
     @property
     def _newer(self) -> Roster | None:

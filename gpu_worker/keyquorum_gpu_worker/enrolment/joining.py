@@ -19,9 +19,18 @@ from keyquorum_runtime.joining import install
 from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_words
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
-from keyquorum_runtime.joining.moving import look_for_move
+from keyquorum_runtime.joining.moving import look_for_move, with_member
+from keyquorum_runtime.joining.successor import Successor, find_successor
 
-__all__ = ["evidence_sections", "hardware_of", "installed_roster", "join_cluster", "simulate", "write_folder"]
+__all__ = [
+    "evidence_sections",
+    "hardware_of",
+    "installed_roster",
+    "join_cluster",
+    "move_to",
+    "simulate",
+    "write_folder",
+]
 
 _SECTIONS: Final = {
     "development": b'[development]\ndir = "platform"\n',
@@ -33,6 +42,13 @@ _IDENTITIES: Final = {"chip_id": "sev-snp", "instance_id": "nitro"}
 
 def join_cluster(link: str, folder: Path, name: str, evidence: str, words: str) -> None:
     """Asks for admission and waits for it. Returns when the worker can run."""
+    if successor := find_successor(link, folder):
+        own = JoiningStore(folder).request
+        check_same(folder, "a pool, or one of its replicas" if is_pool(own) else str(own), f"worker {name}")
+        move_to(successor, folder)
+        install.install_certificate(Member(folder))
+        _set_members(folder, tls_certificate=f"{name}-cert.pem", tls_key=f"{name}-key.pem")
+        successor.finish()
     found, memory = open_link(link, folder, "worker", name), JoiningStore(folder)
     if (folder / CONFIG_NAME).exists():
         config = load_config(folder)
@@ -58,6 +74,25 @@ def join_cluster(link: str, folder: Path, name: str, evidence: str, words: str) 
         wait_for_admission(member, lambda: _install(member, sections))
     look_for_move(folder, folder / CONFIG_NAME)
     say(f"Worker {name} has joined.")
+
+
+def move_to(successor: Successor, folder: Path) -> None:
+    """Waits until the operators have admitted the new coordinator. Then takes its board, address and roster."""
+    request = successor.wait_for_admission(installed_roster(folder))
+    successor.use_board()
+    if (folder / CONFIG_NAME).exists():  # a pool has only a secret
+        _set_members(folder, coordinator=successor.address(request), coordinator_name=request.name)
+        config = load_config(folder)
+        register = JoiningStore(folder).learn(installed=installed_roster(folder))
+        install.install_roster(register, config.roster, config.operators, is_worker=True)
+    say(f"The coordinator is now the one at {successor.address(request)}.")
+
+
+def _set_members(folder: Path, **members: str) -> None:
+    text = read_bytes(folder / CONFIG_NAME, "the worker's configuration").decode()
+    for name, value in members.items():
+        text = with_member(text, name, value)
+    replace_file(folder / CONFIG_NAME, text.encode())
 
 
 def evidence_sections(evidence: str) -> bytes:

@@ -20,6 +20,7 @@ from keyquorum_gpu_worker.enrolment.joining import (
     evidence_sections,
     hardware_of,
     installed_roster,
+    move_to,
     simulate,
     write_folder,
 )
@@ -30,6 +31,7 @@ from keyquorum_runtime.joining.dialogue import introduce, say, wait_for, wait_fo
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import follow_move
+from keyquorum_runtime.joining.successor import Successor, find_successor
 from keyquorum_runtime.tls.certificates import TlsIdentity, check_pair, dates_of
 
 __all__ = ["join_as_pool", "join_as_replica"]
@@ -44,6 +46,8 @@ _DEVELOPMENT: Final = "development"
 
 def join_as_pool(link: str, folder: Path, name: str, evidence: str, words: str) -> None:
     """Asks for the admission of a pool, waits for it, and writes the pool's secret. This machine need not attest."""
+    if successor := find_successor(link, folder):
+        _move_pool(successor, folder, name)
     found, memory = open_link(link, folder, "worker", name), JoiningStore(folder)
     sections, secret = evidence_sections(evidence), folder / _SECRET
     if not memory.begun:
@@ -88,6 +92,8 @@ def join_as_replica(link: str, secret: Path, folder: Path, name: str, evidence: 
         )
     if memory.begun or (folder / CONFIG_NAME).exists():
         check_same(folder, memory.get("replica").decode() or "a worker without a pool", name)
+        if successor := _successor_in(notes, folder):
+            _move_pool(successor, folder, pool.name)
         open_link(notes["link"].decode(), folder, "worker", pool.name)  # refuses another cluster
         check_same(folder, memory.get("evidence").decode(errors="replace"), sections.decode(errors="replace"))
     make_folder(folder)
@@ -118,6 +124,18 @@ def join_as_replica(link: str, secret: Path, folder: Path, name: str, evidence: 
     wait_for(missing)
     follow_move(member, folder / CONFIG_NAME)
     say(f"Worker {name} of pool {pool.name} has joined.")
+
+
+def _successor_in(notes: dict[str, bytes], folder: Path) -> Successor | None:
+    """The secret comes from the pool's admin, so its board may see its ticket."""
+    return find_successor(notes["link"].decode(), folder, notes["ticket"])
+
+
+def _move_pool(successor: Successor, folder: Path, name: str) -> None:
+    own = JoiningStore(folder).request
+    check_same(folder, f"pool {own.name}" if is_pool(own) else str(own), f"pool {name}")
+    move_to(successor, folder)
+    successor.finish()
 
 
 def _read_secret(secret: Path, link: str) -> tuple[JoinRequest, dict[str, bytes]]:

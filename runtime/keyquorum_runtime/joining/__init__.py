@@ -7,4 +7,5 @@
 - ``install``: writes rosters and certificates where the roles read them
 - ``differences``: describes a document's changes for people
 - ``moving``: follows a coordinator to its new address
+- ``successor``: moves a member to the coordinator that replaces a lost one
 """

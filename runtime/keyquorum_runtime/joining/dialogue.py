@@ -17,10 +17,13 @@ from keyquorum_core.joining.words import parse_words
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["introduce", "say", "show_words", "wait_for", "wait_for_admission", "warn_of_words"]
+__all__ = ["ask_for_words", "introduce", "say", "show_words", "wait_for", "wait_for_admission", "warn_of_words"]
 
 _POLL_SECONDS: Final = 1.0
 _PASSING: Final = (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.NOT_YET_VALID)
+_OF_OPERATOR: Final = (
+    "Type the words that the cluster's operator reads to you. Never take them from the sender of the link:"
+)
 
 
 def say(text: str) -> None:
@@ -40,7 +43,7 @@ def introduce(member: Member, words: str, installed: bytes = b"") -> None:
     member.look()
     show_words(member.request)
     while words or member.memory.sponsor is None:
-        typed = words or _ask()
+        typed = words or ask_for_words(_OF_OPERATOR, "one of the cluster's operators")
         try:
             shown = member.memory.peek(member.look())
             sponsor = shown.find_sponsor(parse_words(typed, "the operator"), member.memory.asked_at)
@@ -66,13 +69,14 @@ def warn_of_words(memory: JoiningStore, words: str) -> None:
         say("WARNING: --words is NOT used after joining. Compare the digest of roster.json with an operator.")
 
 
-def _ask() -> str:
-    say("Type the words that the cluster's operator reads to you. Never take them from the sender of the link:")
+def ask_for_words(prompt: str, whose: str) -> str:
+    """The words that the user types. Raises ``APPROVAL`` if there is no input."""
+    say(prompt)
     typed = sys.stdin.readline()
     if not typed:
         raise RefusedError(
             Reason.APPROVAL,
-            "the words of one of the cluster's operators are needed",
+            f"the words of {whose} are needed",
             next_step="Run the command again, in a terminal or with --words. Your own words stay the same.",
         )
     return typed

@@ -36,7 +36,8 @@ def open_link(text: str, folder: Path, role: str, name: str) -> Link:
         raise RefusedError(
             Reason.ROOT_NOT_PINNED,
             f"the link is for another cluster than the one that {folder} has joined, although the name is the same",
-            next_step=f"Choose another folder. If the coordinator was replaced, remove {memory.path} and join again.",
+            next_step="Choose another folder. If this coordinator replaces a lost one, its admin must start it with"
+            f" --replace. If only its board is new, remove {memory.path} and join again.",
         )
     memory.note(link=link.encode().encode())
     return link
@@ -76,11 +77,16 @@ def listen_for(address: str) -> str:
     return f"[::]:{port}" if host.startswith("[") else f"0.0.0.0:{port}"
 
 
-def make_request(folder: Path, link: Link, role: str, name: str, parts: Mapping[str, bytes]) -> None:
-    """Stores the folder's request, unless it has one. So the words are the same after every interruption."""
+def make_request(
+    folder: Path, link: Link, role: str, name: str, parts: Mapping[str, bytes], *, is_successor: bool = False
+) -> None:
+    """Stores the folder's request, unless it has one. So the words are the same after every interruption.
+
+    ``is_successor`` is for a coordinator that replaces a lost one."""
     memory, ticket = JoiningStore(folder), secrets.token_bytes(32)
     if not memory.begun:
-        request = JoinRequest(link.cluster, role, name, hashlib.sha256(ticket).hexdigest(), parts).encode()
+        digest = link.successors_ticket if is_successor else hashlib.sha256(ticket).hexdigest()
+        request = JoinRequest(link.cluster, role, name, digest, parts).encode()
         JoinRequest.parse(request)
         memory.note(request=request, ticket=ticket, link=link.encode().encode(), asked_at=b"%d" % time.time())
 
@@ -90,6 +96,7 @@ class Member:
 
     def __init__(self, folder: Path, seconds: float = 30) -> None:
         self.folder = folder
+        self._seconds = seconds
         self.memory = JoiningStore(folder)
         self.request = self.memory.request
         self.board = BoardClient(Link.parse(self.memory.get("link").decode()), self.memory.get("ticket"), seconds)
@@ -98,6 +105,9 @@ class Member:
 
     def look(self) -> frozenset[bytes]:
         """Reads the board, and posts this member's request if it is missing. Returns :attr:`shown`."""
+        link = Link.parse(self.memory.get("link").decode())
+        if link != self.board.link:  # `join` has got a new link, while this process was running
+            self.board = BoardClient(link, self.memory.get("ticket"), self._seconds)
         self.shown = self.board.read(self.shown or self.memory.items())
         if self.request.encode() not in self.shown and not self.memory.get("joined"):
             self.board.post(self.request.encode())

@@ -14,9 +14,10 @@ from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import parse_toml, read_bytes
 from keyquorum_runtime.joining.dialogue import say
 from keyquorum_runtime.joining.member import Member
+from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.listeners.ports import parse_address
 
-__all__ = ["coordinator_address", "follow_move", "look_for_move", "with_member"]
+__all__ = ["coordinator_address", "follow_move", "forget_moves", "look_for_move", "with_member"]
 
 _FOLLOWED: Final = "moved to"
 _JOINED_AT: Final = "joined_at_address"
@@ -59,6 +60,11 @@ def follow_move(member: Member, file: Path, name: str = "coordinator", *, listed
         replace_file(file.resolve(), data, mode=stat.S_IMODE(file.stat().st_mode))
     member.memory.note(**{_FOLLOWED: moved_to.encode(), _JOINED_AT: b""})
     return text != before
+
+
+def forget_moves(memory: JoiningStore) -> None:
+    """The moves of a coordinator say nothing about its successor."""
+    memory.note(**{_FOLLOWED: b"", _JOINED_AT: b""})
 
 
 def _address_before_move(member: Member, file: Path, name: str) -> str:

@@ -12,6 +12,7 @@ the default profile. The key ``demo`` exists, and the classification ``research`
 
 import json
 import os
+import pty
 import re
 import secrets
 import shlex
@@ -37,7 +38,7 @@ LABELS = "--key demo --classification research"
 WORDS = r"(?m)^  ((?:[a-z]+ ){15}[a-z]+)$"
 LINK = r"keyquorum://\S+"
 _PROGRAMS = Path(sys.executable).parent
-_PATIENCE = 240
+_PATIENCE = 120
 
 
 class Command:
@@ -89,6 +90,7 @@ class LinkedCluster:
         self.environment = {}
         self.servers = {}
         self._commands = []
+        self._terminals = []
 
     def __enter__(self):
         return self
@@ -97,6 +99,8 @@ class LinkedCluster:
         for command in self._commands:
             command.process.kill()
             command.process.wait()
+        for terminal in self._terminals:
+            os.close(terminal)
 
     # -- places
 
@@ -115,8 +119,8 @@ class LinkedCluster:
 
     # -- commands
 
-    def start(self, party, line, typed=""):
-        """Starts a command in the party's home. It has no terminal, and reads ``typed``."""
+    def start(self, party, line, typed="", terminal=False):
+        """Starts a command in the party's home. It reads ``typed``, from a ``terminal`` or from a file."""
         home = self.home(party)
         line = re.sub(r"\bDIR\b", str(home / party), line).replace("~/", f"{home}/")
         program, *arguments = shlex.split(line)
@@ -127,16 +131,20 @@ class LinkedCluster:
         log = self.root / f"{len(self._commands):03}-{party}.log"
         keyboard = log.with_suffix(".typed")
         keyboard.write_text(typed)
-        with log.open("w") as screen, keyboard.open() as keys:
+        if terminal:
+            ours, keyboard = pty.openpty()
+            self._terminals.append(ours)
+            os.write(ours, typed.encode())
+        with log.open("w") as screen, open(keyboard, "rb") as keys:
             process = spawn(
                 [_PROGRAMS / program, *arguments], stdin=keys, stdout=screen, stderr=screen, cwd=home, env=environment
             )
         self._commands.append(Command(f"{party}: {line}", process, log))
         return self._commands[-1]
 
-    def run(self, party, line, status=0, typed=""):
+    def run(self, party, line, status=0, typed="", terminal=False):
         """Runs a command to its end, and returns its output. With None for ``status``, it may fail."""
-        return self.start(party, line, typed).finish(status)
+        return self.start(party, line, typed, terminal).finish(status)
 
     def json(self, party, line, status=0):
         """The JSON that the command prints with ``--json``, after any notes."""

@@ -14,6 +14,7 @@ See docs/guides/operator/inbox.md.
 - ``planning``: the documents that make the cluster match ``cluster.yaml``
 - ``old_words``: keeps the requests whose keys were replaced out of a plan
 - ``completion``: what must follow the signatures, such as the renewal of keys
+- ``successor``: admits the coordinator that replaces a lost one, and moves a profile to it
 """
 
 from importlib import import_module

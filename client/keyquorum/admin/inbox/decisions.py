@@ -6,6 +6,7 @@ import os
 import threading
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
@@ -33,7 +34,7 @@ from keyquorum_core.joining.documents import (
     read_members,
     read_refusal,
 )
-from keyquorum_core.joining.register import MAX_AHEAD, Register
+from keyquorum_core.joining.register import MAX_AHEAD, Register, peek_item
 from keyquorum_core.joining.sponsor import sponsor_words
 from keyquorum_core.joining.words import parse_words
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
@@ -287,6 +288,17 @@ class Inbox:
 
     tray = view
     """The name of :meth:`view` in release 0.2."""
+
+    def _board_has(self, document: Document) -> bool:
+        """Whether the last look has shown this document, with any signatures."""
+        shown = self._member.shown
+        if document.envelope in shown:
+            return True
+        for item in shown:
+            with suppress(KeyquorumError):
+                if peek_item(item).digest == document.digest:
+                    return True
+        return False
 
     def _restore_refusals(self, known: Register) -> None:
         """A refused request can return to a board that has lost its refusal."""

@@ -18,6 +18,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 if TYPE_CHECKING:
     from keyquorum.admin.inbox import Inbox, Item
     from keyquorum_core.changes.agreement import Confirmation
+    from keyquorum_runtime.joining.successor import Successor
 
 __all__ = [
     "ProfileOption",
@@ -61,7 +62,7 @@ def join(
     name: Annotated[str, typer.Option(help="Your name in the cluster: a-z, 0-9 and hyphens.")],
     role: Annotated[Literal["owner", "operator"], typer.Option(help="Owners run jobs; operators sign.")] = "owner",
     first: Annotated[bool, typer.Option("--first", help="You are the operator who writes cluster.yaml.")] = False,
-    words: Annotated[str, typer.Option(help="The words that an operator read to you. Default: a prompt.")] = "",
+    words: Annotated[str, typer.Option(help="The words that you heard on the telephone. Default: a prompt.")] = "",
     profile: ProfileOption = "",
     passphrase_file: output.PassphraseFileOption = None,
 ) -> None:
@@ -69,6 +70,9 @@ def join(
 
     Creates your keys, shows the words to compare by telephone, waits for the operators, and writes your profile. You
     can repeat the command: your keys and words stay the same.
+
+    With the link of a coordinator that replaces a lost one, it moves your profile there. An operator then types that
+    coordinator's words, and signs the roster that names it.
     """
     from keyquorum.admin.inbox.joining import begin, require_not_removed, update_profile
     from keyquorum.cluster.files.keyfiles import passphrase_for
@@ -76,6 +80,7 @@ def join(
     from keyquorum_core.errors import Reason, RefusedError
     from keyquorum_runtime.joining.dialogue import introduce, wait_for_admission
     from keyquorum_runtime.joining.install import lacking
+    from keyquorum_runtime.joining.successor import find_successor
 
     if first and (words or role != "operator"):
         raise typer.BadParameter("needs --role operator, and no --words", param_hint="--first")
@@ -95,6 +100,9 @@ def join(
         return "" if (first or signs) and not register.misses_sponsor else text
 
     path = _place(profile)
+    if successor := find_successor(link, path.parent):
+        _move_to(successor, path, f"{role} {name}", words, passphrase_file)
+        return
     member = begin(link, path, role, name, passphrase)
     output.note(f"Back up {path.parent} and your passphrase. Your keys cannot be made a second time.")
     if first:
@@ -107,6 +115,35 @@ def join(
         output.line("Call each member, and write their words into cluster.yaml. Then run `keyquorum cluster apply`.")
     else:
         output.line("Documents wait for your signature. Run `keyquorum sign`.")
+
+
+def _move_to(successor: Successor, profile: Path, who: str, words: str, passphrase_file: Path | None) -> None:
+    from keyquorum.admin.inbox.successor import Admission, point_profile, renew_profile, with_words
+    from keyquorum.cluster.profile import load_profile
+    from keyquorum_runtime.joining.dialogue import ask_for_words, say, wait_for
+    from keyquorum_runtime.joining.member import Member, check_same
+
+    own = Member(profile.parent).request
+    check_same(profile.parent, str(own), who)
+    installed = load_profile(profile, expired=True).roster_envelope
+    if own.role == "operator":
+        request = successor.admitted(installed)
+        if request is None:
+            say("This link is of a new coordinator. With its words, you sign the roster that replaces the present one.")
+            prompt = "Type the words that its admin reads to you on the telephone:"
+            request = with_words(successor, words or ask_for_words(prompt, "the new coordinator"))
+        point_profile(profile, successor, request)
+        with inbox_of(profile, passphrase_file) as inbox:
+            say(f"Read these words to the new coordinator's admin:\n\n  {inbox.words}\n")
+            admission = Admission(inbox, request, lambda each, lines: show_changes(each.title, each.digest, lines))
+            wait_for(admission.advance)
+        output.line(f"In cluster.yaml, the line for the coordinator is now:\n\ncoordinator: {request.words}\n")
+    else:
+        request = successor.wait_for_admission(installed)
+        point_profile(profile, successor, request)
+        renew_profile(profile, request)
+    successor.finish()
+    output.line(f"Your profile now uses the coordinator at {successor.address(request)}.")
 
 
 def sign(

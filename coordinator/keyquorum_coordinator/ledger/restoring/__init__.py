@@ -5,6 +5,7 @@
 - ``recovery``: fetches lost leaves
 - ``auditors_copy``: an auditor's copy of the log
 - ``continuing``: a new log that continues one which lost leaves
+- ``succeeding``: begins the log of a coordinator that replaces a lost one
 - ``lost_log``: fetches the old log's changes from custodians, for a continuation
 - ``void_rosters``: enters a roster again that the log has only as a void change
 """

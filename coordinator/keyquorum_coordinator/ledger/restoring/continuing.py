@@ -37,11 +37,12 @@ from keyquorum_core.ledger.tiles import TILE_WIDTH, EntryBundle, decode_bundle, 
 from keyquorum_runtime.disk.atomic import replace_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Continued", "continue_log"]
+__all__ = ["FIRST_LEAF", "Continued", "continue_log"]
 
 _MEMBERS: Final = ("log_key", "ledger_database", "ledger_checkpoint", "ledger_tiles")
 _BATCH: Final = 1024
-_FIRST: Final = b"continuation"
+FIRST_LEAF: Final = b"continuation"
+"""The request id of a continuation's first leaf."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +95,7 @@ def continue_log(
     log = open_log(changed)
     try:
         if not log.size:
-            _add(log, [(_FIRST, continue_from(old.keys, last.checkpoint, now).to_bytes())])
+            _add(log, [(FIRST_LEAF, continue_from(old.keys, last.checkpoint, now).to_bytes())])
         # Only an interrupted call may go on. An earlier log with this name must stay as it is.
         elif not _continues(log, old.keys, last):
             raise _taken(key_file)
@@ -114,7 +115,7 @@ def continue_log(
 
 
 def _continues(log: Log, old: LogKeys, last: SignedCheckpoint) -> bool:
-    found = log.find(_FIRST)
+    found = log.find(FIRST_LEAF)
     first = None if found is None else Continuation.parse(found[1])
     return first is not None and first == continue_from(old, last.checkpoint, first.time)
 

@@ -1,0 +1,166 @@
+"""An owner's or operator's part in replacing a lost coordinator (docs/guides/incidents/coordinator-loss.md)."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from keyquorum.admin.inbox.decisions import Inbox
+from keyquorum.admin.inbox.items import OperatorView
+from keyquorum.admin.inbox.joining import update_profile
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.joining.documents import MEMBERS, Document, read_members
+from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.joining.words import parse_words
+from keyquorum_core.ledger.log_keys import LogKeys
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_runtime.disk.atomic import replace_file
+from keyquorum_runtime.disk.files import read_bytes
+from keyquorum_runtime.joining.differences import names_keys_of
+from keyquorum_runtime.joining.install import install_certificate
+from keyquorum_runtime.joining.member import Member
+from keyquorum_runtime.joining.moving import with_member
+from keyquorum_runtime.joining.successor import Successor, is_coordinator
+
+__all__ = ["Admission", "documents_for", "point_profile", "renew_profile", "with_words"]
+
+_DAY: Final = 86400
+_YEAR: Final = 365 * _DAY
+_SHORTEST: Final = 7 * _DAY
+"""A document that ends sooner than this is renewed in the same step."""
+
+
+def with_words(successor: Successor, typed: str) -> JoinRequest:
+    """The new coordinator's request with these words. Raises :class:`RefusedError` (``DIGEST``)."""
+    words = parse_words(typed, "the new coordinator")
+    for claim in successor.claims:
+        if claim.words == words:
+            return claim
+    raise RefusedError(
+        Reason.DIGEST,
+        "the coordinator of this link has other words",
+        next_step="Compare the words with its admin again. If they are right, the link is false: do not use it.",
+    )
+
+
+def point_profile(profile: Path, successor: Successor, request: JoinRequest) -> None:
+    """Makes the profile use the board and the address of the coordinator with this verified request."""
+    successor.use_board()
+    text = with_member(read_bytes(profile, "profile").decode(), "coordinator", successor.address(request))
+    replace_file(profile, with_member(text, "coordinator_name", request.name).encode())
+
+
+def renew_profile(profile: Path, request: JoinRequest) -> None:
+    """Gives the profile the roster, a certificate and the drills' identity of the admitted coordinator."""
+    member = Member(profile.parent)
+    member.look()
+    update_profile(member, profile)
+    replace_file(profile.parent / "drill.pub.json", request.parts["public"])
+    install_certificate(member)
+    # A profile that was written by hand can name other files.
+    text = read_bytes(profile, "profile").decode()
+    heading = re.search(rf"(?m)^\[{member.request.role}\].*\n", text)
+    if heading is not None:
+        section = with_member(text[heading.end() :], "tls_certificate", f"{member.request.name}-cert.pem")
+        section = with_member(section, "tls_key", f"{member.request.name}-key.pem")
+        replace_file(profile, (text[: heading.end()] + section).encode())
+
+
+def documents_for(request: JoinRequest, view: OperatorView, now: int) -> list[Document]:
+    """The roster and the list of members with this coordinator, as far as they are not complete yet.
+
+    Nothing else changes. Operators who work at the same time make the same bytes, so their signatures add up."""
+    documents = []
+    last = view.register.chain[-1]
+    if not names_keys_of(last.roster, request):
+        issued_at, expires_at = _dates_after(last, now)
+        roster = replace(
+            last.roster,
+            version=last.version + 1,
+            previous=last.digest,
+            first_roster=last.roster.cluster_id,
+            issued_at=issued_at,
+            expires_at=expires_at,
+            coordinator_tls=(request.text("certificate"),),
+            log_key=_new_log(request, view),
+            log_url=request.text("log_url"),
+        )
+        documents.append(Document.peek(sign_roster(roster, ())))
+    listed = view.base(MEMBERS)
+    if listed is not None and not _lists(listed, request):
+        members = {name: digest for name, digest in view.members().items() if not name.startswith("coordinator ")}
+        members[str(request)] = request.digest
+        version = view.complete_version(MEMBERS) + 1
+        made = Bulletin(request.cluster, MEMBERS, version, *_dates_after(listed, now), members)
+        documents.append(Document.peek(sign_bulletin(view.as_change(made), ())))
+    return documents
+
+
+def _new_log(request: JoinRequest, view: OperatorView) -> LogKeys:
+    keys = LogKeys.parse(request.text("log_key"))
+    # Custodians would install the roster, and then refuse its ledger for good.
+    if any(each.log_key and each.log_key.origin == keys.origin for each in view.register.history()):
+        raise RefusedError(
+            Reason.LEDGER_ORIGIN,
+            "the ledger of this coordinator has the origin of an earlier one",
+            actual=keys.origin,
+            next_step="Its admin runs `keyquorum-coordinator start --replace` with a new folder.",
+        )
+    return keys
+
+
+def _dates_after(last: Document, now: int) -> tuple[int, int]:
+    if last.expires_at - now > _SHORTEST:
+        return last.issued_at, last.expires_at
+    today = now - now % _DAY
+    return max(last.issued_at, today - _DAY), today + _YEAR - _DAY
+
+
+def _lists(members: Document, request: JoinRequest) -> bool:
+    return read_members(members.body).get(str(request)) == request.digest
+
+
+class Admission:
+    """One operator admits the coordinator with the verified ``request``. ``show`` gets each document and its changes,
+    before it is signed."""
+
+    def __init__(self, inbox: Inbox, request: JoinRequest, show: Callable[[Document, tuple[str, ...]], None]) -> None:
+        self._inbox = inbox
+        self._request = request
+        self._show = show
+        self._has_certificate = False
+
+    def advance(self) -> str:
+        """Does what this operator can do now. Returns what is still awaited: nothing at the end."""
+        view = self._inbox.view()
+        if not self._inbox._board_has(view.register.chain[-1]):
+            return "the coordinator's admin must run `keyquorum-coordinator trust` with your words"
+        if documents := documents_for(self._request, view, int(time.time())):
+            return self._sign(documents, view)
+        if not is_coordinator(self._request, view.register):
+            return "the board has not shown the list of members yet"
+        if not self._has_certificate:
+            renew_profile(self._inbox.profile, self._request)
+            self._has_certificate = True
+        if not view.register.chain[-1].roster.cluster_id:
+            return ""
+        in_ledger = view.in_ledger or {}
+        # The operators' folders can lack the newest policy or list, and the coordinator has only what they gave it.
+        for document in in_ledger.values():
+            if not self._inbox._board_has(document):
+                self._inbox._restore(document.envelope)
+        if MEMBERS not in in_ledger or not _lists(in_ledger[MEMBERS], self._request):
+            return "the custodians' admins must run `keyquorum-custodian join` with the link"
+        return ""
+
+    def _sign(self, documents: list[Document], view: OperatorView) -> str:
+        for document in documents:
+            if all(document.digest != signed.digest for signed in view.signed(document.slot)):
+                self._show(document, view.changes(document))
+                self._inbox.propose(document)
+        return "more operators must run `keyquorum join` with the link"

@@ -1,0 +1,96 @@
+"""The part of ``join`` that moves a custodian to a new coordinator (docs/guides/incidents/coordinator-loss.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from pathlib import Path
+from typing import Final
+
+from keyquorum_core.errors import UnavailableError
+from keyquorum_custodian.cli import unattended
+from keyquorum_custodian.cli.approvals import approve
+from keyquorum_custodian.cli.joining import review
+from keyquorum_custodian.config import load_config
+from keyquorum_custodian.operator.client import fetch_approvals, fetch_status
+from keyquorum_custodian.transitions.continuation import NOT_READ, REFUSED
+from keyquorum_custodian.trust.delivery import Delivery
+from keyquorum_runtime.joining.dialogue import say, wait_for
+from keyquorum_runtime.joining.install import content_of
+from keyquorum_runtime.joining.successor import Successor
+
+__all__ = ["move_to"]
+
+_SETTLE_SECONDS: Final = 5
+"""A request about missing changes ends by itself if they arrive."""
+
+
+def move_to(successor: Successor, directory: Path) -> bool:
+    """Returns whether the custodian is running. If so, it has accepted the new coordinator's ledger."""
+    config = load_config(directory)
+    request = successor.wait_for_admission(content_of(config.path(config.roster)))
+    is_running = _is_running(directory)  # it soon restarts its listeners
+    if config.connect_to:
+        unattended.set_members(directory, connect_to=[successor.address(request)])
+    successor.use_board()
+    move = _Move(directory)
+    wait_for(move.review)
+    if is_running:
+        wait_for(move.accept_ledger)
+    else:
+        Delivery(config).install()
+    successor.finish()
+    say(f"Custodian {config.id} now works with the coordinator at {successor.address(request)}.")
+    return is_running
+
+
+def _is_running(directory: Path) -> bool:
+    try:
+        asyncio.run(fetch_status(directory))
+    except UnavailableError:
+        return False
+    return True
+
+
+class _Move:
+    """Each method returns what is still awaited. In a terminal, it asks the admin instead of naming a command."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._delivery = Delivery(load_config(directory))
+        self._asks = sys.stdin.isatty()
+        self._reviewed: set[str] = set()
+        self._seen_at: dict[str, float] = {}
+
+    def review(self) -> str:
+        self._delivery.member.look()
+        waiting = {document.digest for document, _ in self._delivery.waiting()}
+        if self._asks and waiting - self._reviewed:
+            self._reviewed |= waiting
+            review(self._directory)
+        if self._delivery.waiting():
+            return f"your review. In another terminal, run `keyquorum-custodian review --dir {self._directory}`"
+        return ""
+
+    def accept_ledger(self) -> str:
+        status = asyncio.run(fetch_status(self._directory))
+        if status["sealed"]:
+            return f"the custodian is locked. Run `keyquorum-custodian unlock --dir {self._directory}`"
+        if status["roster_digest"] != self._delivery.register().chain[-1].digest:
+            return self.review() or "the custodian installs the roster"
+        for request in asyncio.run(fetch_approvals(self._directory)):
+            if request["kind"] == "continuation":
+                return self._decide(request["request_id"])
+        if any(warning.startswith((NOT_READ, REFUSED)) for warning in status["warnings"]):
+            return "the new ledger. It needs a quorum of custodians; `keyquorum-custodian status` says more"
+        return ""
+
+    def _decide(self, request_id: str) -> str:
+        seen_at = self._seen_at.setdefault(request_id, time.monotonic())
+        if time.monotonic() - seen_at < _SETTLE_SECONDS:
+            return "the rest of the new ledger"
+        if not self._asks:
+            return f"your approval. Run `keyquorum-custodian approve {request_id} --dir {self._directory}`"
+        approve(self._directory, request_id)
+        return "the rest of the new ledger"

@@ -1,0 +1,90 @@
+"""Moves a member to the coordinator that replaces a lost one (docs/spec/joining.md, "A new coordinator").
+
+The member keeps its keys, its words and its chain of rosters. It gives the new board nothing, not even its ticket,
+until that chain admits the new coordinator.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.request import JoinRequest
+from keyquorum_runtime.joining.board import BoardClient
+from keyquorum_runtime.joining.dialogue import wait_for
+from keyquorum_runtime.joining.memory import JoiningStore
+from keyquorum_runtime.joining.moving import forget_moves
+from keyquorum_runtime.listeners.ports import parse_address
+
+__all__ = ["Successor", "find_successor"]
+
+_UNFINISHED: Final = "moving to a successor"
+
+
+def find_successor(text: str, folder: Path, ticket: bytes = b"") -> Successor | None:
+    """The new coordinator of the link ``text``, if the member in ``folder`` has yet to move to it.
+
+    Only a pool's replica gives its ``ticket``, because the link in the pool's secret has no invitation. Raises the
+    errors of :meth:`Link.parse` and :class:`BoardClient`."""
+    link = Link.parse(text)
+    memory = JoiningStore(folder)
+    if not memory.get("joined") or link.cluster != memory.request.cluster:
+        return None
+    if Link.parse(memory.get("link").decode()).pin == link.pin and not memory.get(_UNFINISHED):
+        return None
+    board = BoardClient(link, ticket)
+    requests = memory.peek(board.read()).requests.values()
+    # The words of such a request cover the link. Otherwise a false board could show a copy of the true one.
+    claims = [each for each in requests if each.role == "coordinator" and each.ticket == link.successors_ticket]
+    return Successor(memory, board, claims) if claims else None
+
+
+class Successor:
+    """A coordinator that says it replaces the member's. ``claims`` are the requests that name its board, NOT VERIFIED:
+    anyone with the link can add one."""
+
+    def __init__(self, memory: JoiningStore, board: BoardClient, claims: list[JoinRequest]) -> None:
+        self._memory = memory
+        self._board = board
+        self._shown: frozenset[bytes] = frozenset()
+        self.claims = claims
+
+    def admitted(self, installed: bytes) -> JoinRequest | None:
+        """Its request, if the roster and the list of members have it. ``installed`` is the member's roster."""
+        self._shown = self._board.read(self._shown)
+        register = self._memory.learn(self._shown, installed=installed)
+        return next((claim for claim in self.claims if is_coordinator(claim, register)), None)
+
+    def wait_for_admission(self, installed: bytes) -> JoinRequest:
+        """Returns the request, when the operators have admitted it."""
+        while (request := self.admitted(installed)) is None:
+            wait_for(lambda: "" if self.admitted(installed) else "the operators have not admitted this coordinator")
+        return request
+
+    def address(self, request: JoinRequest) -> str:
+        """Where members call the coordinator with this request."""
+        host, port = parse_address(self._board.moved_to or request.text("address"), "the coordinator's address")
+        return f"{host}:{port}"
+
+    def use_board(self) -> None:
+        """From now on, the member uses the new board. Call this only for a verified request."""
+        forget_moves(self._memory)
+        self._memory.note(link=self._board.link.encode().encode(), **{_UNFINISHED: b"yes"})
+        # The board certifies only the requests that it has.
+        own = BoardClient(self._board.link, self._memory.get("ticket"))
+        own.post(self._memory.request.encode())
+
+    def finish(self) -> None:
+        """Until this call, a repeated ``join`` continues the move."""
+        self._memory.note(**{_UNFINISHED: b""})
+
+
+def is_coordinator(request: JoinRequest, register: Register) -> bool:
+    """Whether the newest roster has the keys of this request, and the list of members has its digest."""
+    from keyquorum_runtime.joining.differences import names_keys_of
+
+    if register.roster is None or not names_keys_of(register.roster, request):
+        return False
+    return register.members().get(str(request)) == request.digest

@@ -1,0 +1,134 @@
+"""docs/guides/incidents/coordinator-loss.md, on a cluster that was set up with a link."""
+
+import tomllib
+
+import pytest
+
+from tests.support.boards.linked import COORDINATOR, CUSTODIANS, LINK, WORDS, WORKER, linked
+from tests.support.boards.new_coordinator import (
+    SUCCESSOR,
+    Replacement,
+    check_secret,
+    encrypt_secret,
+    push_data_set,
+    run_job,
+)
+
+__all__ = ["linked"]
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+
+def test_one_command_for_each_member_brings_everything_back(linked):
+    encrypt_secret(linked)
+    push_data_set(linked)
+    linked.serve(WORKER)
+    run_job(linked, "before")
+    linked.stop(WORKER)
+    replacement = Replacement(linked)
+    replacement.complete()
+    replacement.worker_joins()
+    guide = replacement.guide
+
+    linked.until("olga", guide("cluster status"), "everything can be released")
+    check_secret(linked)
+    run_job(linked, "after")
+    assert "The signed documents match" in linked.run("olga", "keyquorum cluster plan")
+    assert not any(linked.approve_all(name) for name in CUSTODIANS)
+    linked.run("alice", guide("data list"))
+    assert not guide.unused()
+
+
+@pytest.mark.soak
+def test_false_links_and_wrong_words_change_nothing(linked):
+    encrypt_secret(linked)
+    start = f"keyquorum-coordinator start --dir DIR --cluster demo --address {linked.host}:7643"
+    start += f" --board-listen {linked.host}:7644 --ledger-listen {linked.host}:7645"
+    stranger = linked.start("stranger", start)
+    assert "--replace" in linked.run("alice", f"keyquorum join {stranger.hear(LINK)} --name alice", status=1)
+    stranger.stop()
+    assert "set up without --replace" in linked.run("stranger", f"{start} --replace", status=1)
+
+    impostor = linked.start("impostor", f"{start} --replace")
+    link = impostor.hear(LINK)
+    waiting = linked.start("alice", f"keyquorum join {link} --name alice")
+    waiting.hear("Waiting: the operators have not admitted this coordinator")
+    waiting.stop()
+    true_words = linked.json(COORDINATOR, "keyquorum-coordinator link --dir DIR")["words"]
+    refused = linked.run("olga", f"keyquorum join {link} --role operator --name olga", status=1, typed=true_words)
+    assert "has other words" in refused
+    assert impostor.hear(WORDS) != true_words
+    check_secret(linked)
+    assert "The signed documents match" in linked.run("olga", "keyquorum cluster plan")
+
+
+@pytest.mark.soak
+def test_a_reviewing_admin_and_a_custodian_that_was_down_need_one_command_each(linked):
+    linked.run("de-1", "keyquorum-custodian review --dir DIR --accept review")
+    encrypt_secret(linked)
+    linked.stop("is-1")
+    check_secret(linked)
+    replacement = Replacement(linked)
+    linked.serve("is-1")
+    operators = replacement.admit()
+    automatic = replacement.custodian_joins("ch-1")
+    reviewing = replacement.custodian_joins("de-1", typed="y\ny\n", terminal=True)
+    assert "Accept it?" in reviewing.finish()
+    automatic.finish()
+    late = replacement.custodian_joins("is-1", typed="y\n", terminal=True)
+    assert "cannot compare them" in late.finish()
+    for command in (*operators, replacement.owner_joins()):
+        command.finish()
+    check_secret(linked)
+    linked.run("olga", "keyquorum key rotate demo")
+
+
+@pytest.mark.soak
+def test_killed_commands_are_repeated_and_the_successor_is_lost_too(linked):
+    encrypt_secret(linked)
+    first = Replacement(linked)
+    killed = first.admit()
+    killed[0].hear("Waiting: the custodians' admins")
+    for command in killed:
+        command.process.kill()
+    linked.stop(SUCCESSOR, "is-1")
+    linked.serve(SUCCESSOR)
+    stopped = linked.servers["is-1"] = first.custodian_joins("is-1")
+    stopped.hear('"ready"')
+    repeated = [first.operator_joins(name) for name in ("olga", "per")]
+    for command in (*map(first.custodian_joins, ("ch-1", "de-1")), *repeated):
+        command.finish()
+
+    # Alice has missed the first successor.
+    second = Replacement(linked, SUCCESSOR, "main-3", 7643)
+    second.complete()
+    check_secret(linked)
+    assert tomllib.loads((linked.folder("alice") / "profile.toml").read_text())["coordinator"].endswith(":7643")
+
+
+@pytest.mark.soak
+def test_a_pool_and_a_custodian_without_a_port_follow(linked):
+    link = linked.json(COORDINATOR, "keyquorum-coordinator link --dir DIR")["link"]
+    words = linked.json("olga", "keyquorum sign")["own_words"]
+    as_pool = "--pool --name gpu --evidence development --dir DIR"
+    as_replica = f"keyquorum-worker join --pool-secret {linked.root}/pool/pool/secret --name gpu-0"
+    as_replica += " --evidence development --dir DIR"
+    pool = linked.start("pool", f"keyquorum-worker join {link} {as_pool} --words '{words}'")
+    linked.declare(workers={WORKER: None, "gpu": {"words": pool.hear(WORDS), "replicas": 1}})
+    applying = linked.start("olga", "keyquorum cluster apply --yes --wait")
+    applying.hear("Waiting: the other operators")
+    linked.sign_all("per")
+    applying.finish()
+    pool.finish()
+    linked.run("replica", f"{as_replica} --no-start")
+    settings = linked.folder("is-1") / "custodian.toml"
+    linked.stop("is-1")
+    settings.write_text(f'connect_to = ["{linked.host}:7443"]\n' + settings.read_text().replace("connect_to", "# "))
+    linked.serve("is-1")
+
+    replacement = Replacement(linked)
+    replacement.complete()
+    linked.until("is-1", "keyquorum-custodian status --dir DIR --json", r':7543", "coordinators": 1')
+    linked.run("pool", f"keyquorum-worker join {replacement.guide.values['LINK']} {as_pool}")
+    linked.start("replica", as_replica)
+    run_job(linked, "after")
