@@ -15,6 +15,7 @@
 docs/guides/owner/client.md explains them.
 
 - ``cli``: the ``keyquorum`` command
+- ``recovery``: opens data from the custodians' backups, without a cluster
 - ``console``: the web console
 - ``gateway``: serves keys to programs for Vault and Kubernetes
 - ``functions``: runs Python functions as jobs

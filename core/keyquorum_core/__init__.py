@@ -35,6 +35,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``ledger``: the ledger's trees, proofs and signatures
 - ``operators``: rosters and bulletins, which the operators sign
 - ``policy``: policies in Cedar
+- ``recovery``: opens data from backups, without a cluster
 - ``release``: requests for shares, and the answers
 - ``offline``: tools for people, which no service imports: measurements, verdicts and the analysis of policies
 - ``legacy``: what exists only for releases 0.1 and 0.2

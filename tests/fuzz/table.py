@@ -15,6 +15,7 @@ from tests.fuzz.inputs import INPUTS
 from tests.fuzz.job_environment import JOB_ENVIRONMENT
 from tests.fuzz.joining import JOINING
 from tests.fuzz.long_jobs import LONG_JOBS
+from tests.fuzz.recovery.targets import RECOVERY
 from tests.fuzz.reviews import REVIEWS
 from tests.fuzz.services import SERVICES
 from tests.fuzz.small_secrets import SMALL_SECRETS
@@ -30,6 +31,7 @@ TARGETS: Mapping[str, Target] = {
         *COLLATERAL,
         *DOCUMENTS,
         *DATA_SETS,
+        *RECOVERY,
         *REVIEWS,
         *CHANGES,
         *GATEWAY,

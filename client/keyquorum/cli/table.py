@@ -337,6 +337,7 @@ PROGRAM = Program(
                     "keyquorum.cli.owners.identity:unlock", "Give your passphrase once, for a limited time."
                 ),
                 "lock": Command("keyquorum.cli.owners.identity:lock", "Lock what `keyquorum unlock` has unlocked."),
+                "recover": Command("keyquorum.cli.recover:recover", "Open your data from backups, without a cluster."),
             },
             folded=True,
         ),

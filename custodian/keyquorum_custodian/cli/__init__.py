@@ -111,6 +111,7 @@ PROGRAM = Program(
                         "verify": Command("keyquorum_custodian.cli.backup:verify_backup"),
                         "find": Command("keyquorum_custodian.cli.backup_find:find_backup"),
                         "deleted": Command("keyquorum_custodian.cli.backup_find:backup_deleted"),
+                        "answer": Command("keyquorum_custodian.cli.backup_answer:answer"),
                     },
                     function="keyquorum_custodian.cli.backup:backup",
                 ),

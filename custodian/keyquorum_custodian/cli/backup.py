@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import json
-import os
-import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, printable
+from keyquorum_core.errors import MalformedError, Reason, printable
 from keyquorum_custodian.cli.backup_find import about
-from keyquorum_custodian.cli.options import Directory, Json, Offline, PassphraseFile, passphrase_from
+from keyquorum_custodian.cli.options import (
+    Directory,
+    Json,
+    Offline,
+    PassphraseFile,
+    RecipientKeyFile,
+    RecipientPassphraseFile,
+    passphrase_from,
+    recipient_passphrase,
+)
 from keyquorum_custodian.cli.sealing import (
     Module,
     PinFile,
@@ -33,14 +40,6 @@ if TYPE_CHECKING:
 __all__ = ["backup", "keygen", "restore", "verify_backup"]
 
 
-_RecipientKey = Annotated[Path, typer.Option(help="A recipient's private key file from `backup keygen`.")]
-_RecipientPassphrase = Annotated[
-    Path | None,
-    typer.Option(
-        help="A file whose first line is the recipient key's passphrase. Default: the variable"
-        " KEYQUORUM_RECIPIENT_PASSPHRASE, then a prompt."
-    ),
-]
 _Operators = Annotated[
     Path, typer.Option(help="operators.json. Get it from the cluster's operators: it says whose rosters are trusted.")
 ]
@@ -96,7 +95,7 @@ def backup(
 def keygen(
     file: Annotated[Path, typer.Argument(help="The private key file to write. The public key is written to FILE.pub.")],
     suite: Annotated[str, typer.Option(help="HPKE suite of the key.")] = "MLKEM768_X25519",
-    recipient_passphrase_file: _RecipientPassphrase = None,
+    recipient_passphrase_file: RecipientPassphraseFile = None,
     as_json: Json = False,
 ) -> None:
     """Make a key pair for a recipient of backups.
@@ -109,7 +108,7 @@ def keygen(
 
     with refusals(as_json):
         harden()
-        name = new_recipient(file, _recipient_passphrase(recipient_passphrase_file, confirm=True), suite)
+        name = new_recipient(file, recipient_passphrase(recipient_passphrase_file, confirm=True), suite)
         if as_json:
             typer.echo(json.dumps({"file": str(file), "public": f"{file}.pub", "fingerprint": name}))
         else:
@@ -137,7 +136,7 @@ def verify_backup(
             " check the custodian's signature."
         ),
     ] = None,
-    recipient_passphrase_file: _RecipientPassphrase = None,
+    recipient_passphrase_file: RecipientPassphraseFile = None,
     as_json: Json = False,
 ) -> None:
     """Check a backup without restoring it.
@@ -164,7 +163,7 @@ def verify_backup(
             _show(statement, as_json, {"checked": said, "seeds_checked": False, "signature_checked": signed})
             return
         harden()
-        found = verify(file, load_recipient(recipient_key, _recipient_passphrase(recipient_passphrase_file)), trusted)
+        found = verify(file, load_recipient(recipient_key, recipient_passphrase(recipient_passphrase_file)), trusted)
         whose = "" if found.operators_checked else "; the roster was not checked, use --operators"
         _show(
             found.statement,
@@ -181,7 +180,7 @@ def verify_backup(
 def restore(
     file: Annotated[Path, typer.Argument(help="The backup.")],
     directory: Directory,
-    recipient_key: _RecipientKey,
+    recipient_key: RecipientKeyFile,
     operators: _Operators,
     listen: Annotated[
         str, typer.Option(help="host:port to listen on for coordinators. Default: as in the backup.")
@@ -206,7 +205,7 @@ def restore(
     token: TokenLabel = "",
     module: Module = "",
     pin_file: PinFile = None,
-    recipient_passphrase_file: _RecipientPassphrase = None,
+    recipient_passphrase_file: RecipientPassphraseFile = None,
     as_json: Json = False,
 ) -> None:
     """Restore a custodian from a backup into a new folder.
@@ -240,7 +239,7 @@ def restore(
     with refusals(as_json):
         harden()
         check_module(module)
-        key = load_recipient(recipient_key, _recipient_passphrase(recipient_passphrase_file))
+        key = load_recipient(recipient_key, recipient_passphrase(recipient_passphrase_file))
         trusted = load_operators(operators)
         # Comes first, so that officers write down no shares and no token makes a key for an invalid backup.
         custodian = verify(file, key, trusted).statement.custodian
@@ -307,24 +306,6 @@ def restore(
 
 def _warn(text: str) -> None:
     typer.echo(printable(f"WARNING: {text}"), err=True)
-
-
-def _recipient_passphrase(path: Path | None, *, confirm: bool = False) -> str:
-    if path is not None:
-        return passphrase_from(path)
-    found = os.environ.pop("KEYQUORUM_RECIPIENT_PASSPHRASE", None)
-    if found is not None:
-        return found
-    if sys.stdin.isatty():
-        return str(
-            typer.prompt("Passphrase of the recipient's key", hide_input=True, confirmation_prompt=confirm, err=True)
-        )
-    raise RefusedError(
-        Reason.PASSPHRASE,
-        "no passphrase was given for the recipient's key",
-        next_step="Use --recipient-passphrase-file, set KEYQUORUM_RECIPIENT_PASSPHRASE, or run the command in a"
-        " terminal.",
-    )
 
 
 def _facts(statement: BackupStatement) -> dict[str, Any]:

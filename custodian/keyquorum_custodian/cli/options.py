@@ -11,7 +11,16 @@ import typer
 
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["Directory", "Json", "Offline", "PassphraseFile", "passphrase_from"]
+__all__ = [
+    "Directory",
+    "Json",
+    "Offline",
+    "PassphraseFile",
+    "RecipientKeyFile",
+    "RecipientPassphraseFile",
+    "passphrase_from",
+    "recipient_passphrase",
+]
 
 Directory = Annotated[Path, typer.Option("--dir", help="The custodian's folder.")]
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON object, for scripts.")]
@@ -23,6 +32,14 @@ PassphraseFile = Annotated[
     typer.Option(
         help="A file whose first line is the keystore's passphrase or PIN. Default: the variable KEYQUORUM_PASSPHRASE,"
         " then a prompt."
+    ),
+]
+RecipientKeyFile = Annotated[Path, typer.Option(help="A recipient's private key file from `backup keygen`.")]
+RecipientPassphraseFile = Annotated[
+    Path | None,
+    typer.Option(
+        help="A file whose first line is the recipient key's passphrase. Default: the variable"
+        " KEYQUORUM_RECIPIENT_PASSPHRASE, then a prompt."
     ),
 ]
 
@@ -44,4 +61,23 @@ def passphrase_from(path: Path | None, *, confirm: bool = False) -> str:
         Reason.PASSPHRASE,
         "no passphrase was given",
         next_step="Use --passphrase-file, set KEYQUORUM_PASSPHRASE, or run the command in a terminal.",
+    )
+
+
+def recipient_passphrase(path: Path | None, *, confirm: bool = False) -> str:
+    """As :func:`passphrase_from`, for the key of a backup's recipient."""
+    if path is not None:
+        return passphrase_from(path)
+    found = os.environ.pop("KEYQUORUM_RECIPIENT_PASSPHRASE", None)
+    if found is not None:
+        return found
+    if sys.stdin.isatty():
+        return str(
+            typer.prompt("Passphrase of the recipient's key", hide_input=True, confirmation_prompt=confirm, err=True)
+        )
+    raise RefusedError(
+        Reason.PASSPHRASE,
+        "no passphrase was given for the recipient's key",
+        next_step="Use --recipient-passphrase-file, set KEYQUORUM_RECIPIENT_PASSPHRASE, or run the command in a"
+        " terminal.",
     )

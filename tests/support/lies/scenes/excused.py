@@ -34,6 +34,7 @@ _LOCAL = [
             "age identity": printed("age identity"),
             "close": lambda me: me.client.close(),
             "prepare budget": printed("prepare budget {name} --set 1"),
+            "recover": printed("recover --derived demo:1:data:files --dir {out}"),
             "roster change": _next_roster,
             "roster show": lambda me: me.read(f"roster show {me.stage.layout.root}/roster.json"),
             "unlock": printed("unlock --list"),

@@ -1,0 +1,74 @@
+"""Recognises an encrypted file by its first bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from keyquorum.cluster.files.streams import open_file, writing
+from keyquorum.cluster.progress import silent
+from keyquorum.data.sealed.file import decrypt_sealed, read_sealed
+from keyquorum.recovery import age_file
+from keyquorum.recovery.derived import MAPPING_MAGIC, locked_mapping
+from keyquorum.recovery.locked import Locked, first_that_opens, remarks_on, require_owner
+from keyquorum.recovery.small import Labels, locked_secrets
+from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.datasets import body
+from keyquorum_core.job import data_file
+from keyquorum_core.job.artifact import decrypt_stream
+from keyquorum_core.recovery.combining import Keys
+from keyquorum_core.recovery.items import NamedKey, SealedKey
+
+__all__ = ["locked_file"]
+
+_SUFFIXES: Final = (".kqs", ".kqd", ".kq", ".age")
+
+
+def locked_file(path: Path, owner: LoadedKeys, labels: Labels) -> Locked:
+    """Reads only what names the key. Raises :class:`KeyquorumError` if the owner cannot ask for that."""
+    name = path.stem if path.suffix in _SUFFIXES else path.name
+    with open_file(path) as file:
+        front = file.read(64)
+    if front.startswith(body.MAGIC):
+        return _sealed(path, name, owner.name)
+    if front.startswith((data_file.MAGIC, data_file.UNCONFIRMED_MAGIC)):
+        return _under_data_key(path, name, owner.name)
+    if front.startswith(MAPPING_MAGIC):
+        return locked_mapping(path, f"{name}.json", owner.name)
+    if front.lstrip().startswith(age_file.FIRST_LINES):
+        return age_file.locked_age_file(path, name, owner)
+    return locked_secrets(path, name, owner.name, labels)
+
+
+def _sealed(path: Path, name: str, owner: str) -> Locked:
+    header = read_sealed(path)
+    require_owner(header.description.owner, owner)
+    item = SealedKey(header)
+
+    def open_(keys: Keys, out: Path) -> Sequence[str]:
+        decrypt_sealed(keys.unsealed(item), path, out, silent, digest=header.digest)
+        return remarks_on(header)
+
+    return Locked(name, (item,), open_)
+
+
+def _under_data_key(path: Path, name: str, owner: str) -> Locked:
+    with open_file(path) as file:
+        preamble = data_file.read_preamble(file)
+    header = preamble.header
+    require_owner(header.owner, owner)
+    items = tuple(NamedKey(header.key_id, key.epoch, data_file.PURPOSE, header.name) for key in header.keys)
+
+    def open_(keys: Keys, out: Path) -> Sequence[str]:
+        def unwrap(number: int) -> bytes:
+            data_key = keys.derived(items[number], [bytes.fromhex(header.keys[number].key_check)]).key
+            return preamble.unwrap(data_key.purpose_key("data"), number)
+
+        file_key = first_that_opens(range(len(items)), unwrap)
+        with open_file(path) as file, writing(out) as sink:
+            file.seek(data_file.PREAMBLE_BYTES)
+            decrypt_stream(file_key, file, sink, header.binding())
+        return ()
+
+    return Locked(name, items, open_)

@@ -1,0 +1,132 @@
+"""The folder of one recovery. It has the request, the request's one-time key, and the opened data."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from keyquorum.recovery.locked import Locked
+from keyquorum_core.crypto.hpke import RecipientKey, seal
+from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.encoding.transcript import H
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.recovery.combining import Keys
+from keyquorum_core.recovery.file import MAX_FILE
+from keyquorum_core.recovery.items import Item
+from keyquorum_core.recovery.request import Cover, Request, write_request
+from keyquorum_runtime.disk.atomic import replace_file, sync_file, write_new
+from keyquorum_runtime.disk.files import read_bytes
+
+__all__ = ["Outcome", "RecoveryFolder"]
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What became of one piece of data. ``out`` exists unless there is an ``error``."""
+
+    locked: Locked
+    out: Path
+    remarks: Sequence[str] = ()
+    error: KeyquorumError | None = None
+
+    @property
+    def is_final(self) -> bool:
+        return self.error is None and self.locked.confirmed
+
+
+class RecoveryFolder:
+    """Every step can be repeated, also after a kill."""
+
+    def __init__(self, path: Path, owner: LoadedKeys) -> None:
+        self._owner = owner
+        self._path = path
+        self._opened = path / "opened"
+        self.request_file = path / "request.kqr"
+        self.key_file = path / "one-time.key"
+        """Sealed to the owner's key. Once it is deleted, a thief of that key cannot open recorded answers."""
+
+    def ask(self, wanted: Sequence[Locked]) -> Cover:
+        """Writes the request, unless the folder has it already. Raises ``EXISTS`` if it has another one."""
+        items = self._items(wanted)
+        if self.request_file.exists():
+            request = self.request()
+            if not self.key_file.exists() or items.keys() != self._contexts(request):
+                message = f"{self._path} has another request, or one that is finished"
+                raise StateError(Reason.EXISTS, message, next_step="Give --answer, or use a new folder.")
+            return request.cover
+        recipient = self._owner.recipient
+        one_time_key = RecipientKey.generate(recipient.suite)
+        cover, file = write_request(self._owner.name, self._owner.identity, one_time_key.public, list(items.values()))
+        _make_folder(self._path)
+        # The key comes first, so that no request exists without it.
+        replace_file(self.key_file, seal(recipient.public, one_time_key.to_seed_bytes(), _info(cover)), mode=0o600)
+        write_new(self.request_file, file, mode=0o644)
+        return cover
+
+    def request(self) -> Request:
+        """Raises ``NOT_FOUND``, ``UNKNOWN_OWNER``, and the errors of :meth:`Request.open`."""
+        request = Request.open(read_bytes(self.request_file, "the request", MAX_FILE))
+        cover = request.cover
+        if (cover.owner, cover.owner_identity) != (self._owner.name, self._owner.identity.public):
+            raise RefusedError(
+                Reason.UNKNOWN_OWNER,
+                f"{self.request_file} was made with another key file or --owner",
+                actual=f"{cover.owner} ({cover.owner_identity.fingerprint[:16]})",
+            )
+        return request
+
+    def one_time_key(self, request: Request) -> RecipientKey:
+        """Raises ``NOT_FOUND`` and ``UNSEAL``."""
+        if not self.key_file.exists():
+            message = f"{self.key_file} is gone: it is deleted when everything is open"
+            raise StateError(Reason.NOT_FOUND, message, next_step="Make a new request in a new folder.")
+        sealed = read_bytes(self.key_file, "the one-time key")
+        return RecipientKey.from_seed_bytes(self._owner.recipient.open(sealed, _info(request.cover)))
+
+    def open(self, wanted: Sequence[Locked], keys: Keys) -> Iterator[Outcome]:
+        """Writes each plaintext that is not there yet. One that fails does not stop the others."""
+        for locked in wanted:
+            out = self._opened / locked.name
+            try:
+                _make_folder(out.parent)
+                if not locked.confirmed:  # other answers can give another key
+                    out.unlink(missing_ok=True)
+                remarks = ["it was there already"] if os.path.lexists(out) else locked.open(keys, out)
+            except KeyquorumError as error:
+                yield Outcome(locked, out, error=error)
+            else:
+                yield Outcome(locked, out, remarks)
+
+    def finish(self, request: Request, outcomes: Sequence[Outcome]) -> bool:
+        """Deletes the one-time key if everything in the request is open and confirmed. Returns whether it did."""
+        if not all(outcome.is_final for outcome in outcomes):
+            return False
+        if not self._contexts(request) <= self._items([outcome.locked for outcome in outcomes]).keys():
+            return False
+        # The plaintexts must outlast a power failure, because the answers will no longer open.
+        for path in self._opened.rglob("*"):
+            if path.is_file() and not path.is_symlink():
+                sync_file(path)
+        self.key_file.unlink()
+        return True
+
+    def _items(self, wanted: Sequence[Locked]) -> dict[bytes, Item]:
+        return {item.context(self._owner.name): item for locked in wanted for item in locked.items}
+
+    def _contexts(self, request: Request) -> set[bytes]:
+        return {item.context(self._owner.name) for item in request.items}
+
+
+def _info(cover: Cover) -> bytes:
+    return H("keyquorum/v1/recovery-key", bytes.fromhex(cover.digest))
+
+
+def _make_folder(path: Path) -> None:
+    try:
+        for folder in reversed([path, *path.parents]):
+            if not folder.exists():
+                folder.mkdir(mode=0o700)
+    except OSError as error:
+        raise UnavailableError(Reason.STORAGE, f"{path} can't be created", actual=error.strerror) from None

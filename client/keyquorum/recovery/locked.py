@@ -1,0 +1,63 @@
+"""One piece of data that waits for its key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+from keyquorum.cluster.files.streams import writing
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.encoding.streams import write_all
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.recovery.combining import Keys
+from keyquorum_core.recovery.items import Item
+
+__all__ = ["Locked", "first_that_opens", "remarks_on", "require_owner", "write_plaintext"]
+
+_Choice = TypeVar("_Choice")
+_Key = TypeVar("_Key")
+
+
+@dataclass(frozen=True, slots=True)
+class Locked:
+    """``name`` is where its plaintext goes, below the folder of all outputs."""
+
+    name: str
+    items: tuple[Item, ...]
+    """What the request must ask for."""
+    open: Callable[[Keys, Path], Sequence[str]]
+    """Creates a file or folder at the path, completely or not at all. Returns what its owner should know."""
+    confirmed: bool = True
+    """Whether something in the data shows that its key is right."""
+
+
+def first_that_opens(choices: Sequence[_Choice], key_of: Callable[[_Choice], _Key]) -> _Key:
+    """For data that any of several keys opens. Raises the error of the last choice."""
+    for choice in choices[:-1]:
+        try:
+            return key_of(choice)
+        except KeyquorumError:
+            continue
+    return key_of(choices[-1])
+
+
+def require_owner(named: str, owner: str) -> None:
+    """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) unless the data names this owner."""
+    if named != owner:
+        step = f"If you have inherited that name, give --owner {named}."
+        raise RefusedError(Reason.UNKNOWN_OWNER, "it has another owner", expected=owner, actual=named, next_step=step)
+
+
+def remarks_on(header: DataSetHeader) -> list[str]:
+    """Anyone can seal data in an owner's name, and only a cluster knows who was allowed to."""
+    if header.signer == header.description.owner_identity:
+        return []
+    return [f"the identity {header.signer.fingerprint[:16]} has signed it in the owner's place"]
+
+
+def write_plaintext(path: Path, plaintext: bytes) -> None:
+    """Writes a new file that only this user can read."""
+    with writing(path) as sink:
+        write_all(sink, memoryview(plaintext))

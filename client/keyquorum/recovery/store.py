@@ -1,0 +1,225 @@
+"""Finds an owner's data sets and results in a copy of the coordinator's store (docs/spec/records.md).
+
+The store is not trusted. A header or a manifest names the key, and only what that key opens is written.
+"""
+
+from __future__ import annotations
+
+import io
+import tempfile
+from collections.abc import Container, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Final, TypeVar
+
+from keyquorum.cluster.files.placing import place
+from keyquorum.data.sealed.decrypting import plain_blocks
+from keyquorum.jobs.outcomes.verify import OpenedJob, open_job
+from keyquorum.recovery.locked import Locked, remarks_on
+from keyquorum_core.attestation.evidence import EvidenceDocument
+from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.review import is_held
+from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job import candidates
+from keyquorum_core.job.artifact import DecryptingReader, binding
+from keyquorum_core.job.bundle import BundleLimits, read_bundle
+from keyquorum_core.job.manifest import open_result
+from keyquorum_core.recovery.combining import Keys
+from keyquorum_core.recovery.items import JobKey, SealedKey
+from keyquorum_core.release.key_request import peek_request
+from keyquorum_runtime.blocks.layout import Layout
+from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordName, Row
+from keyquorum_runtime.disk.atomic import publish
+from keyquorum_runtime.disk.data_sets import PlainPieces, write_folder
+from keyquorum_runtime.disk.files import read_bytes
+
+__all__ = ["locked_in_store"]
+
+_Value = TypeVar("_Value")
+_PIECE: Final = 1 << 20
+_MAX_OBJECT: Final = 64 << 20
+
+
+def locked_in_store(store: Path, owner: LoadedKeys) -> tuple[list[Locked], dict[str, KeyquorumError]]:
+    """The owner's complete data sets and finished jobs, and the error of each record that cannot be used.
+
+    Raises ``NOT_FOUND`` for a folder without records."""
+    locked: dict[str, Locked] = {}
+    damaged = {}
+    for name in _newest_records(store):
+        try:
+            record = Record.parse(read_bytes(store / name.path, "a record", MAX_RECORD))
+            if name.kind == "job":
+                entry = _job(store, name.id, record, owner)
+            else:
+                entry = _data_set(store, record, owner.name, taken=locked)
+        except KeyquorumError as error:
+            damaged[name.path] = error
+            continue
+        if entry is not None:
+            locked[entry.name] = entry
+    return list(locked.values()), damaged
+
+
+def _newest_records(store: Path) -> list[RecordName]:
+    """The record that counts for each job and data set, the latest first."""
+    paths = (path.relative_to(store).as_posix() for path in store.glob(f"{PREFIX}/*/*"))
+    names = sorted(filter(None, map(RecordName.of, paths)))
+    if not names:
+        raise UnavailableError(
+            Reason.NOT_FOUND,
+            f"{store} has no records",
+            expected=f"a copy of the store with the folder {PREFIX}, which coordinators write from release 0.4 on",
+        )
+    newest = {(name.kind, name.id): name for name in names if name.kind in ("job", "data-set")}
+    return sorted(newest.values(), reverse=True)
+
+
+def _data_set(store: Path, record: Record, owner: str, taken: Container[str]) -> Locked | None:
+    if not record.tables:
+        return None
+    row = _rows(record, "data_sets")[0]
+    header = DataSetHeader.open(_column(row, "header", bytes))
+    about = header.description
+    if about.owner != owner or not row.get("complete"):
+        return None
+    item = SealedKey(header)
+    name = f"data/{about.name}"
+    if name in taken:
+        name += f".{header.digest[:16]}"
+
+    def open_(keys: Keys, out: Path) -> Sequence[str]:
+        key = keys.unsealed(item)
+        body = _Joined(_blocks(store, header))
+        with _staged(out) as staged, closing(plain_blocks(key, body, about)) as blocks:
+            if about.layout == "folder":
+                write_folder(PlainPieces(blocks, lambda _: None), staged)
+            else:
+                with place(staged.parent, staged.name, executable=False) as file:
+                    file.writelines(blocks)
+        return remarks_on(header)
+
+    return Locked(name, (item,), open_)
+
+
+def _blocks(store: Path, header: DataSetHeader) -> list[Path]:
+    """The files of a data set's body. The store can have other versions of a block, from interrupted pushes."""
+    about = header.description
+    layout = Layout(header.digest, about.body_size, about.block_hash)
+    folder = store / layout.prefix
+    listing = folder / str(layout.count) / about.body_sha256
+    digests = read_bytes(listing, "the list of the data set's blocks", layout.size(layout.count))
+    return [folder / str(index) / digests[32 * index : 32 * index + 32].hex() for index in range(layout.count)]
+
+
+def _job(store: Path, job_id: str, record: Record, owner: LoadedKeys) -> Locked | None:
+    if not record.tables:
+        return None
+    row = _rows(record, "jobs")[0]
+    if row.get("owner") != owner.name or not row.get("statement"):
+        return None
+    envelope = _column(row, "manifest", bytes)
+    job = open_job(envelope, _column(row, "opening", bytes), owner.identity.public, job_id)
+    worker = EvidenceDocument.parse(_column(_rows(record, "releases")[0], "evidence", bytes)).signing_key
+    statement = open_result(_column(row, "statement", bytes), PublicIdentity.from_bytes(worker), job_id)
+    is_withheld = is_held(statement)
+    kinds = statement.artifacts.keys() - ({"result"} if is_withheld else set())
+    parts = {kind: _parts(store, job_id, kind, record) for kind in kinds}
+    sealed_key = job.manifest.options.sealed_key
+    item = SealedKey.parse(sealed_key) if sealed_key else JobKey.parse(peek_request(envelope).payload)
+
+    def open_(keys: Keys, out: Path) -> Sequence[str]:
+        key = _key_of(job, item, keys)
+        with _staged(out) as staged:
+            staged.mkdir(mode=0o700)
+            # As in `job result`, a file of the result replaces a log of the same name.
+            for kind, purpose in (("log", "telemetry"), ("result", "result")):
+                if kind in parts:
+                    bound = binding(job_id, kind, worker)
+                    with DecryptingReader(key.purpose_key(purpose), _Joined(parts[kind]), bound) as reader:
+                        _save(kind, reader, staged, job.manifest.resources.output_mib << 20)
+        if is_withheld:
+            return ["its result is held for review by the data's owners, and stays closed"]
+        return [] if statement.outcome == "completed" else [f"the job ended as {statement.outcome}"]
+
+    # Only an artifact shows that the worker had the job's key.
+    if "log" not in parts:
+        raise RefusedError(Reason.ARTIFACT, "the worker's statement names no log")
+    return Locked(f"jobs/{job_id}", (item,), open_)
+
+
+def _key_of(job: OpenedJob, item: JobKey | SealedKey, keys: Keys) -> DerivedKey:
+    if isinstance(item, SealedKey):
+        return job.binding.key_from(keys.unsealed(item))
+    possible = job.opening.candidates
+    checks = [job.opening.key_check_bytes, *(bytes.fromhex(candidate.key_check) for candidate in possible)]
+    combined = keys.derived(item, checks)
+    return (candidates.job_key(combined, possible) if possible else combined).key
+
+
+def _parts(store: Path, job_id: str, kind: str, record: Record) -> list[Path]:
+    """The files of an artifact, in order."""
+    generation = _column(_rows(record, "artifacts", kind)[0], "generation", str)
+    if not generation.isalnum():
+        raise _damaged("a generation is no name of a folder")
+    numbers = sorted(_column(row, "number", int) for row in _rows(record, "artifact_parts", kind))
+    return [store / "jobs" / job_id / kind / generation / f"{number:08d}" for number in numbers]
+
+
+def _save(kind: str, reader: DecryptingReader, folder: Path, most_bytes: int) -> None:
+    files: Iterable[tuple[str, bool, io.RawIOBase]] = [("job.log", False, reader)]
+    if kind == "result":
+        limits = BundleLimits(max_files=100_000, max_file_bytes=most_bytes, max_total_bytes=most_bytes)
+        files = ((file.name, file.executable, file.reader) for file in read_bundle(reader, limits))
+    for name, executable, content in files:
+        with place(folder, name, executable=executable) as out:
+            while piece := content.read(_PIECE):
+                out.write(piece)
+
+
+def _rows(record: Record, table: str, kind: str | None = None) -> list[Row]:
+    rows = [row for row in record.tables.get(table, ()) if kind is None or row.get("kind") == kind]
+    if not rows:
+        raise _damaged(f"it has no {table}" + (f" for the {kind}" if kind else ""))
+    return rows
+
+
+def _column(row: Row, name: str, kind: type[_Value]) -> _Value:
+    value = row.get(name)
+    if not isinstance(value, kind):
+        raise _damaged(f"it has no {name}")
+    return value
+
+
+def _damaged(why: str) -> MalformedError:
+    return MalformedError(Reason.MALFORMED, f"the record is damaged: {why}")
+
+
+@contextmanager
+def _staged(out: Path) -> Iterator[Path]:
+    """A path at which to create a file or folder. It becomes ``out`` if the block ends without an error."""
+    try:
+        with tempfile.TemporaryDirectory(dir=out.parent, prefix=f".{out.name}.", suffix=".partial") as folder:
+            yield Path(folder, "data")
+            publish(Path(folder, "data"), out, move="rename")
+    except OSError as error:
+        raise UnavailableError(Reason.STORAGE, f"{out} can't be written", actual=error.strerror) from None
+
+
+class _Joined(io.RawIOBase):
+    """Reads several objects of the store as one. Raises ``NOT_FOUND`` for one that the copy lacks."""
+
+    def __init__(self, paths: Iterable[Path]) -> None:
+        self._paths = iter(paths)
+        self._present = io.BytesIO()
+
+    def readinto(self, buffer: memoryview, /) -> int:  # type: ignore[override]
+        while not (count := self._present.readinto(buffer)) and len(buffer):
+            path = next(self._paths, None)
+            if path is None:
+                break
+            self._present = io.BytesIO(read_bytes(path, "an object of the store", _MAX_OBJECT))
+        return count

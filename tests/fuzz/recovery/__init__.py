@@ -1,0 +1,1 @@
+"""Fuzz targets for a recovery without a cluster."""
