@@ -55,6 +55,7 @@ from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
 from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
+from keyquorum_coordinator.custodians.clock import QuorumClock
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.data.header_copies import HeaderCopies
@@ -156,14 +157,14 @@ def lock_folder(directory: Path, *, shared: bool = False) -> IO[str]:
 
 
 class CoordinatorServer:
-    """A coordinator and all its parts. Tests can replace ``clock`` and ``objects``."""
+    """A coordinator and all its parts. Tests can replace ``objects`` and ``clock``; no quorum corrects their clock."""
 
     def __init__(
         self,
         config: CoordinatorConfig,
         trust: Trust,
         *,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] | None = None,
         objects: ObjectStorage | None = None,
     ) -> None:
         self.config = config
@@ -174,7 +175,9 @@ class CoordinatorServer:
         self.workloads_address = ""
         self._logins: grpc.aio.Server | None = None
         self._trust = trust
-        self._clock = clock
+        self._is_corrected = clock is None
+        self.clock = QuorumClock(clock or time.time)
+        self._clock = clock = self.clock
         self._tasks: list[asyncio.Task[None]] = []
         self._server: grpc.aio.Server | None = None
         self._health = health.aio.HealthServicer()
@@ -208,6 +211,8 @@ class CoordinatorServer:
             clock=clock,
             on_latency=lambda custodian, seconds: self.metrics.custodian_seconds.labels(custodian).observe(seconds),
         )
+        if self._is_corrected:
+            self.clock.listen_to(self.fanout)
         self.outbox = Outbox(self.database, self.sequencer)
         self.denials = Denials(self.outbox, clock=clock)
         self.cosignatures = Cosignatures(trust.roster.log_trust(), self.database)
@@ -278,7 +283,7 @@ class CoordinatorServer:
             spared=self._drilled,
             changes=self.changes,
         )
-        self.tending = Tending(self.database, self.fanout, self.ceremonies, clock=clock, spared=self._drilled)
+        self.tending = Tending(self.database, self.fanout, self.ceremonies, clock=clock, spared=self._not_due)
         self.certified = CertifiedEpochs(self.database)
         self.sealing_keys = SealingKeys(self.database, self.fanout, trust.roster_envelope, clock)
         self.drills = Drills(
@@ -333,7 +338,12 @@ class CoordinatorServer:
             artifacts=self.artifacts,
             releases=self.releases,
             retention=Retention(
-                self.jobs, self.artifacts, self.outbox, self.sequencer, days=config.job_retention_days, clock=clock
+                self.jobs,
+                self.artifacts,
+                self.outbox,
+                self.sequencer,
+                days=config.job_retention_days,
+                clock=self.clock.earliest,
             ),
             ceremonies=self.ceremonies,
             certified=self.certified,
@@ -355,6 +365,12 @@ class CoordinatorServer:
 
     async def _drilled(self) -> Collection[str]:
         return await self.database.read(drill_store.drilled)
+
+    async def _not_due(self) -> Collection[str]:
+        """The keys that their schedule must neither rotate nor erase now."""
+        if self.clock.error():
+            return {epoch.key_id for epoch in await self.ceremonies.keys()}
+        return await self._drilled()
 
     def _batch_window(self) -> float:
         return max(self.config.ledger_batch_ms / 1000, self.witnesses.patience())
@@ -456,7 +472,6 @@ class CoordinatorServer:
         self.fanout.tunnels.arrived = lambda custodian: self.fanout.links[custodian].heard()
         self.fanout.tunnels.start()
         await self.fanout.start()
-        await self.outbox.write(self._roster_leaf(), self._trust.roster.digest)
         self._server = server
         await server.start()
         if self._logins is not None:
@@ -464,6 +479,7 @@ class CoordinatorServer:
         self.address = f"{self.config.listen.rpartition(':')[0]}:{port}"
         loops = [
             keep_running(self._open_ledger),
+            keep_running(self.clock.run, self.fanout),
             keep_running(self.witnesses.run),
             keep_running(self.independent.run),
             keep_running(self.outbox.run),
@@ -486,6 +502,9 @@ class CoordinatorServer:
         self._tasks = [asyncio.create_task(each) for each in loops]
 
     async def _open_ledger(self) -> None:
+        if self._is_corrected:  # all that dates a leaf, or deletes, waits for the ledger
+            await self.clock.checked()
+        await self.outbox.write(self._roster_leaf(), self._trust.roster.digest)
         await begin_as_successor(self.config, self.sequencer, self.fanout, self._clock)
         await self.confirmation.run()
 
@@ -558,6 +577,8 @@ class CoordinatorServer:
         while True:
             await asyncio.sleep(_SWEEP_SECONDS)
             await self.sequencer.writable()
+            if self.clock.error():  # the quorum's clocks could be the wrong ones
+                continue
             try:
                 for job in await self.jobs.sweep():
                     _log.info("job.timed_out", job=job.job_id, state=str(job.state), attempts=job.attempts)

@@ -120,8 +120,10 @@ def make_offer(config: CustodianConfig, entry: RosterCustodian, identity: Identi
     present = entry.tls_certificate.encode()
     if is_authority(present) and dates_of(present)[1] - now > RENEW_BEFORE:
         return b""
-    if known := offered(config, entry):
-        found = open_card(known, cluster=config.cluster).custodian
+    known = offered(config, entry)
+    found = open_card(known, cluster=config.cluster).custodian if known else None
+    # One that begins later was made while the clock was ahead.
+    if found is not None and dates_of(found.tls_certificate.encode())[0] <= now:
         if found.address != entry.address:  # the key stays, because a coordinator can still show the earlier card
             known = make_card(EnrolmentCard(config.cluster, found.moved(entry.address), now), identity)
             replace_file(config.path(NEXT) / CARD, known, mode=0o600)
@@ -153,7 +155,8 @@ def renew_admin(config: CustodianConfig, now: int) -> None:
     if not key.is_file():
         return
     present = read_bytes(certificate, _ADMIN, _MAX)
-    if dates_of(present)[1] - now > RENEW_BEFORE:
+    begins, ends = dates_of(present)
+    if begins <= now < ends - RENEW_BEFORE:  # one that begins later was made while the clock was ahead
         return
     made = enrolment.admin_identity(config, now)
     replace_file(certificate, made.certificate + present, mode=0o600)

@@ -68,6 +68,8 @@ class Listing:
         self._session = session
         self._changes = changes
         self._owner = owner
+        self._custodians_time = 0
+        """The time that a quorum had reached when a list was last read."""
 
     @classmethod
     async def of(cls, session: Session) -> Self | None:
@@ -213,6 +215,7 @@ class Listing:
                     continue
                 topic = listing.topic
             reading = await reader.read([topic], contents=True)
+            self._custodians_time = reading.statements.reached(lambda each: each.time)
             stated = [reading.statements.newest(topic)]
             if not is_certain(reading.statements, topic):
                 stated.append(reading.statements.decided(topic))
@@ -301,7 +304,9 @@ class Listing:
         return found
 
     def _in_date(self, listed: Sequence[_Listed]) -> list[_Listed]:
-        return [each for each in listed if each.not_after > self._session.clock()]
+        """An entry that is left out of a list ends. So it must have ended by the custodians' clocks too."""
+        now = min(self._session.clock(), self._custodians_time)
+        return [each for each in listed if each.not_after > now]
 
     async def _newest(self, empty: _Value) -> _Value:
         return self._value(empty, await self._changes.read([empty.topic], contents=True))
@@ -342,6 +347,7 @@ class Listing:
             for attempt in range(_ATTEMPTS):
                 reading = await self._changes.read([topic, *marks, *ends], contents=True)
                 newest = reading.statements.newest(topic).digest
+                self._custodians_time = reading.statements.reached(lambda each: each.time)
                 if (found := [reading.statements.newest(each) for each in (topic, *marks)]) == last:
                     return
                 # Custodians would refuse the entry, and it would still displace the one that has replaced it.

@@ -157,7 +157,7 @@ def health_messages(fanout: Fanout) -> list[pb.CustodianHealth]:
                 latency_ms=1000 * link.latency.mean,
                 latency_p95_ms=1000 * link.latency.p95,
                 last_error=_why(error) if error is not None and not link.connected else "",
-                clock_skew_ms=int(1000 * link.clock_skew),
+                clock_skew_ms=int(1000 * (link.clock_skew - fanout.clock_error())) if link.described else 0,
             )
         )
     return out

@@ -87,6 +87,7 @@ class _Delivery:
 
     async def until_next_roster(self, server: CoordinatorServer) -> None:
         done: set[bytes] = set()
+        self._board.use_clock(server.clock)
         if self._board.is_successor:
             with self._reported("earlier rosters"):
                 await server.database.write(self._keep_rosters)
@@ -108,7 +109,7 @@ class _Delivery:
             while in_step and self._board.replaced:
                 with self._reported((document := self._board.replaced.popleft()).title):
                     await server.changes.enter(document.envelope)
-            for document in register.in_force(int(time.time())):
+            for document in register.in_force(int(server.clock())):
                 if document.envelope not in done and (in_step or not document.cluster_id):
                     with self._reported(document.title):
                         await self._deliver(document, server)

@@ -21,14 +21,20 @@ __all__ = ["certify_replica", "withdraw_replicas"]
 
 
 def certify_replica(
-    config: CoordinatorConfig, roster: Roster | None, listed: Document | None, pool: JoinRequest, name: str, csr: bytes
+    config: CoordinatorConfig,
+    roster: Roster | None,
+    listed: Document | None,
+    pool: JoinRequest,
+    name: str,
+    csr: bytes,
+    now: int,
 ) -> bytes:
     """The certificate (PEM) of the replica ``name``, for a caller with the ticket of the admitted request ``pool``.
     ``listed`` is the list of members in force.
 
     Raises :class:`RefusedError` (``APPROVAL``, ``EXISTS``), and :class:`MalformedError` for a bad ``csr``.
     """
-    now, memory = int(time.time()), JoiningStore(config.directory)
+    memory = JoiningStore(config.directory)
     # The ticket of a single worker or of an owner must not make more workers.
     if not is_pool(pool):
         raise RefusedError(Reason.APPROVAL, f"{pool} is not a pool")
@@ -58,12 +64,12 @@ def certify_replica(
     return stored.removeprefix(holder)
 
 
-def withdraw_replicas(config: CoordinatorConfig, names: Sequence[str]) -> None:
+def withdraw_replicas(config: CoordinatorConfig, names: Sequence[str], now: int) -> None:
     """Refuses the certificates of these replicas from now on, and frees their names."""
     if not names:
         return
     # A new or restored board does not know which of them have joined.
-    refuse_earlier(config, "worker", names, int(time.time()) - EARLY + 1)
+    refuse_earlier(config, "worker", names, now - EARLY + 1)
     time.sleep(1)  # a successor's certificate must be of a later second
     JoiningStore(config.directory).note(**{_note(name): b"" for name in names})
 

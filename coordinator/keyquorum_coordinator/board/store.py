@@ -11,6 +11,7 @@ import ssl
 import threading
 import time
 from collections import deque
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -123,6 +124,13 @@ class Board:
             if issued and not self._certificate_file(str(member)).exists():
                 self._keep_certificate(member, issued)
 
+    def use_clock(self, clock: Callable[[], float]) -> None:
+        """From now on, date certificates and judge documents by this clock."""
+        self.memory.clock = clock
+
+    def _now(self) -> int:
+        return int(self.memory.clock())
+
     def link(self, expires_at: int) -> Link:
         return replace(Link.parse(self.memory.get("link").decode()), invitation=self._invitation(expires_at))
 
@@ -144,7 +152,7 @@ class Board:
             end = int.from_bytes(caller.invitation[:5])
             if not hmac.compare_digest(caller.invitation, self._invitation(end)):
                 raise RefusedError(Reason.REVOKED, "the link was withdrawn, or is not valid", next_step=_NEW_LINK)
-            if end <= time.time():
+            if end <= self._now():
                 raise RefusedError(Reason.EXPIRED, f"the link expired at {utc(end)} UTC", next_step=_NEW_LINK)
 
     def post(self, item: bytes, ticket: bytes = b"", invitation: bytes = b"") -> None:
@@ -219,9 +227,9 @@ class Board:
             self._require_not_removed(f"worker {caller.replica}" if caller.replica else str(member), member.digest)
             if caller.replica:
                 return certify_replica(
-                    self.config, self.register.roster, self.listed, member, caller.replica, caller.csr
+                    self.config, self.register.roster, self.listed, member, caller.replica, caller.csr, self._now()
                 )
-            return self._only_certificate(member, int(time.time()))
+            return self._only_certificate(member, self._now())
 
     def _only_certificate(self, member: JoinRequest, now: int) -> bytes:
         note = f"certificate {member.digest}"
@@ -262,7 +270,7 @@ class Board:
             if before != members:
                 self._keep_refusals(found)
                 ended = replicas_in(before).items() - replicas_in(members).items()
-                withdraw_replicas(self.config, [name for name, _ in ended])
+                withdraw_replicas(self.config, [name for name, _ in ended], self._now())
                 self._withdraw_unknown(found, before, members)
                 unchanged = dict(used.items() & members.items())
                 # A request counts only under its own name. Another entry with its digest must not keep it.
@@ -435,7 +443,7 @@ class Board:
         left = admitted.items() - known.items() - members.items()
         ended = replicas_in(admitted).items() - replicas_in(known).items() - replicas_in(members).items()
         self._withdraw([name for name, _ in left])
-        withdraw_replicas(self.config, [name for name, _ in ended])
+        withdraw_replicas(self.config, [name for name, _ in ended], self._now())
 
     def _withdraw_unknown(self, found: Register, before: dict[str, str], members: dict[str, str]) -> None:
         """Withdraws the certificates of removed members whose requests a new or restored board lacks."""
@@ -444,14 +452,14 @@ class Board:
     def _withdraw(self, left: list[str]) -> None:
         for role in ("owner", "operator", "worker"):
             if names := [each.partition(" ")[2] for each in left if each.startswith(f"{role} ")]:
-                refuse_earlier(self.config, role, names, int(time.time()) - EARLY + 1)
+                refuse_earlier(self.config, role, names, self._now() - EARLY + 1)
         if left:
             time.sleep(1)  # a successor's certificate must be of a later second
 
     def _remove(self, member: JoinRequest, successor: str) -> None:
         """``successor`` is the digest of the request that had already taken the name before a restore, or empty."""
         if "csr" in member.parts:
-            since = int(time.time()) - EARLY + 1
+            since = self._now() - EARLY + 1
             # A restored board repeats the removal. The successor keeps its certificate, unless that was withdrawn.
             if issued := self._kept_certificate(str(member), successor):
                 since = max(dates_of(issued)[0], refused_before(self.config, str(member)))

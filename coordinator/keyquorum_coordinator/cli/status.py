@@ -11,6 +11,7 @@ from keyquorum_coordinator.api.certificate_watch import expiries
 from keyquorum_coordinator.api.certificates import Callers
 from keyquorum_coordinator.config import load_config, load_tls
 from keyquorum_core.operators.roster import peek_roster
+from keyquorum_core.release.clocks import TOLERANCE, compared, wrong_clocks
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2_grpc import ClusterStub
 from keyquorum_runtime.disk.files import read_bytes
@@ -38,6 +39,13 @@ async def fetch_status(directory: Path, timeout: float = 5.0) -> dict[str, objec
         raise failed from None
     finally:
         await channel.close()
+    skews = {each.custodian: each.clock_skew_ms / 1000 for each in found.custodians if each.reachable}
+    if ahead := wrong_clocks(skews, roster.quorum_of(), TOLERANCE)[0]:
+        ending.insert(
+            0,
+            f"this machine's clock is {compared(ahead)} the custodians'. Correct it. Until then, the coordinator uses"
+            " their time, and no job or epoch expires",
+        )
     return {
         "name": config.name,
         "cluster": config.cluster,

@@ -93,7 +93,7 @@ def forget(
         members = json.loads(JoiningStore(config.directory).get("members") or "{}")
         if replica not in replicas_in(members):
             raise StateError(Reason.NOT_FOUND, "no pool has a replica with this name", actual=replica[:64])
-        withdraw_replicas(config, [replica])
+        withdraw_replicas(config, [replica], int(time.time()))
         typer.echo(json.dumps({"forgotten": replica}) if as_json else f"Replica {replica} can join again")
 
 

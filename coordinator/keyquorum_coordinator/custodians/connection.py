@@ -151,6 +151,8 @@ class Link:
         self.first_stream = asyncio.Event()
         self.on_stream: Callable[[], None] = lambda: None
         """Called whenever a stream opens."""
+        self.on_time: Callable[[str, float], None] = lambda custodian, now: None
+        """Called after each probe with the custodian's id and its present time."""
 
     # -- life ---------------------------------------------------------------------------------------------------------
 
@@ -451,13 +453,17 @@ class Link:
         stub = self.stub
         try:
             async with asyncio.timeout(_PROBE_TIMEOUT):
-                asked = self._clock()
+                asked = time.monotonic()
                 described = await stub.Describe(
                     pb.DescribeRequest(keys_digest=self.listed.keys_digest), timeout=_PROBE_TIMEOUT
                 )
-                now = self._clock()
                 self._take_keys(described)
                 clamp(described)
+                # The custodian reports whole seconds. Assume the middle of the second, and of the call.
+                theirs = described.now + 0.5 + (time.monotonic() - asked) / 2
+                self.on_time(self.id, theirs)
+                now = self._clock()
+                self.clock_skew = theirs - now if abs(theirs - now) >= 1 else 0.0
                 self.described, self.described_at = described, now
                 # This call is last because a sealed custodian has no windows, but does describe itself.
                 window = await stub.GetWindow(pb.GetWindowRequest(), timeout=_PROBE_TIMEOUT)
@@ -467,9 +473,6 @@ class Link:
             raise UnavailableError(Reason.TIMEOUT, f"{self.id} did not answer in time") from None
         finally:
             self.first_probe.set()
-        # The custodian reports whole seconds. Assume the middle of the second, and ignore a skew below one second.
-        skew = described.now + 0.5 - (asked + now) / 2
-        self.clock_skew = skew if abs(skew) >= 1 else 0.0
         self.ledger_size = described.ledger_size
         self._group = described.release_group
         if not described.sealed:  # a sealed custodian does not know what it holds
@@ -501,7 +504,7 @@ class Link:
 
     def window_statement(self) -> bytes | None:
         """The latest verified statement, if its window is the current or the previous one."""
-        if self._latest is None or self._clock() >= self._latest.not_after + self.clock_skew:
+        if self._latest is None or self._clock() + self.clock_skew >= self._latest.not_after:
             return None
         return self._windows.get(self._latest.window)
 

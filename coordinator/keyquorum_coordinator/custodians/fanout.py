@@ -272,6 +272,8 @@ class Fanout:
         self._beyond: list[str] = []
         self._traced = tracing.enabled("coordinator")
         self.precedence = Precedence()
+        self.clock_error: Callable[[], float] = lambda: 0.0
+        """How many seconds the machine's clock is ahead of ``clock``."""
         self.accepted = accepted or AcceptedCertificates(roster)
         self.tunnels = tunnels or Tunnels(roster)
 

@@ -5,9 +5,8 @@ The rules are in :class:`~keyquorum_core.policy.seat.PolicySeat`. This module lo
 files ``KIND.json`` in the bulletins folder, and checks for changes at every submission. They must be signed by the
 policy signers that the configuration names.
 
-The database keeps the latest accepted document of each kind and the highest time that the clock has shown. A restart, a
-deleted file or another replica therefore can't bring an older document back. If a file is refused, the last accepted
-document stays in force.
+The database keeps the latest accepted document of each kind. A restart, a deleted file or another replica therefore
+can't bring an older document back. If a file is refused, the last accepted document stays in force.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.storage.database import BulletinRow, ClockRow, Database
+from keyquorum_coordinator.storage.database import BulletinRow, Database
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import (
@@ -59,11 +58,9 @@ KINDS: Final[tuple[BulletinKind[object], ...]] = (policy_kind(SEAT), EXPORT, SAN
 _HOW_TO_INSTALL: Final = (
     "Sign policies with `keyquorum policy sign`, and run `keyquorum-coordinator install FILE --dir DIR`"
 )
-_SAVE_SECONDS: Final = 60
 _COMPARE_SECONDS: Final = 1.0
 _TRANSIENT: Final = frozenset({Reason.NOT_YET_VALID, Reason.STORAGE})
 """Problems that can pass without a change to the file: such a file is read again."""
-_CLOCK: Final = "policy"
 
 T = TypeVar("T")
 Signers = tuple[Mapping[str, PublicIdentity], int]
@@ -197,6 +194,13 @@ class _Documents:
         _log.info("bulletin.accepted", kind=bulletin.kind, version=bulletin.version, digest=bulletin.digest)
 
 
+class _PresentTime(SteadyTime):
+    """A time that may go back. An approval here gives no rights, and custodians keep their own highest time."""
+
+    def now(self) -> int:
+        return int(self.clock())
+
+
 class CoordinatorPolicy:
     """The coordinator's policy decisions. Methods block on disk and database, and may be called from any thread."""
 
@@ -209,10 +213,7 @@ class CoordinatorPolicy:
         clock: Callable[[], float],
         cluster_id: str = "",
     ) -> None:
-        row = database.run_read(lambda session: session.get(ClockRow, _CLOCK))
-        self._database = database
-        self._time = SteadyTime(clock, row.highest if row is not None else 0)
-        self._saved = self._time.highest
+        self._time = _PresentTime(clock)
         documents = _Documents(
             config.path(config.bulletins), policy_signers(config), config.cluster, database, self._time.now, cluster_id
         )
@@ -263,21 +264,7 @@ class CoordinatorPolicy:
     def check_submission(self, job: JobFacts) -> Decision:
         """Decide whether a job may be submitted. Raises as :meth:`PolicySeat.decide`, and ``STORAGE``."""
         with self._lock:
-            decision = self._seat.check_submission(job)
-            self._save_time()
-            return decision
-
-    def _save_time(self) -> None:
-        now = self._time.highest
-        if now < self._saved + _SAVE_SECONDS:
-            return
-
-        def save(session: Session) -> None:
-            row = session.get(ClockRow, _CLOCK)
-            session.merge(ClockRow(name=_CLOCK, highest=max(now, row.highest if row is not None else 0)))
-
-        self._database.run_write(save)
-        self._saved = now
+            return self._seat.check_submission(job)
 
 
 def _stamp_of(path: Path) -> Stamp | None:

@@ -76,7 +76,8 @@ class SteadyTime:
                 "the clock was set back, so expired documents could become valid again",
                 expected=f"at least {moment(self.highest - CLOCK_TOLERANCE)}",
                 actual=moment(shown),
-                next_step="Correct the clock. If it was ahead before, see docs/guides/custodian/acceptance.md.",
+                next_step="The custodian's admin corrects the clock. If it was ahead before, the admin stops the"
+                " custodian, and runs: keyquorum-custodian forget-time --dir DIR",
             )
         return self.now()
 

@@ -7,9 +7,13 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import duration
 
-__all__ = ["AHEAD", "EVIDENCE_SECONDS", "about_clocks", "compared"]
+__all__ = ["AHEAD", "EVIDENCE_SECONDS", "TOLERANCE", "about_clocks", "compared", "range_of_quorum", "wrong_clocks"]
+
+TOLERANCE: Final = 10
+"""A coordinator keeps its own time while it is within so many seconds of a quorum\'s."""
 
 AHEAD: Final = "clock_ahead"
 """The detail of an error with the seconds by which the peer's clock is ahead of this machine's; negative if behind."""
@@ -37,3 +41,30 @@ def about_clocks(errors: Mapping[str, KeyquorumError | None], asked: Iterable[st
         return ""
     middle = sorted(ahead.values())[len(ahead) // 2]
     return f"this machine's clock is about {compared(-middle)} the clocks of {', '.join(sorted(ahead))}"
+
+
+def range_of_quorum(times: Mapping[str, float], quorum: Quorum) -> tuple[float, float] | None:
+    """The latest time that a quorum of these custodians has reached, and the earliest that a quorum has not passed.
+
+    A clock outside this range contradicts a whole quorum. None if these custodians are no quorum."""
+    if not quorum.is_qualified(times):
+        return None
+
+    def first_quorum(order: list[str]) -> float:
+        return next(times[name] for count, name in enumerate(order, 1) if quorum.is_qualified(order[:count]))
+
+    ascending = sorted(times, key=times.__getitem__)
+    reached = first_quorum(ascending[::-1])
+    not_passed = first_quorum(ascending)
+    # Two quorums without a common custodian can contradict each other. No clock between them is known to be wrong.
+    return min(reached, not_passed), max(reached, not_passed)
+
+
+def wrong_clocks(skews: Mapping[str, float], quorum: Quorum, tolerance: float) -> tuple[float, dict[str, float]]:
+    """How many seconds the coordinator's clock is ahead, or 0. And the same for each custodian with a wrong clock.
+
+    ``skews`` has each custodian's time minus that of the coordinator's machine."""
+    lowest, highest = range_of_quorum(skews, quorum) or (0.0, 0.0)
+    true_skew = lowest if lowest > tolerance else highest if highest < -tolerance else 0.0
+    errors = {name: skew - true_skew for name, skew in skews.items()}
+    return -true_skew, {name: error for name, error in errors.items() if abs(error) > tolerance}

@@ -94,7 +94,9 @@ class WaitingPeriods:
             return
         if digest not in self._open:
             self._load(digest)
-        if self._since(digest) is None and self._passes(self.to_begin, self._open[digest]):
+        since = self._since(digest)
+        # After `forget-time`, a count that began while the clock was ahead begins again.
+        if (since is None or since > self._time.now()) and self._passes(self.to_begin, self._open[digest]):
             with self._keystore.transaction():
                 self._keystore.put_meta(_SINCE + digest, self._time.now().to_bytes(8, "big"))
 

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.operators.bulletin import (
     Bulletin,
     BulletinKind,
@@ -20,6 +21,7 @@ from keyquorum_core.operators.bulletin import (
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.facts import Seat
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_core.workloads import ISSUERS
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import open_keystore
 from keyquorum_custodian.release.policy import policy_kinds
@@ -40,7 +42,7 @@ def leave_document(directory: Path, envelope: bytes) -> Bulletin:
     config = load_config(directory)
     policies = {kind.name: kind for kind in policy_kinds(Seat("custodian", config.id, config.jurisdiction))}
     kinds: dict[str, BulletinKind[object]] = {
-        kind.name: kind for kind in (*BULLETIN_KINDS, REVOCATIONS, *policies.values())
+        kind.name: kind for kind in (*BULLETIN_KINDS, REVOCATIONS, ADMITTED, ISSUERS, *policies.values())
     }
     claimed = peek_bulletin(envelope)
     if claimed.kind not in kinds:

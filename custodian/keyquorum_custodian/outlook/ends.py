@@ -51,6 +51,8 @@ def obstacle(node: Node) -> str:
     """Why this custodian releases nothing. Empty if a request could pass."""
     if node.restoration.waits_for:
         return node.restoration.waits_for
+    if clock_problem := node.policy.clock_problem():
+        return clock_problem
     problem = node.keystore.problem
     if problem is not None:
         return _words(problem)

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.cache import Cache
+from keyquorum_core.errors import StateError
 from keyquorum_core.operators.bulletin import BulletinKind
 from keyquorum_core.policy.approvals import FindApprovals
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
@@ -22,6 +23,7 @@ from keyquorum_core.policy.facts import NEVER_INSPECTED, DataFacts, JobFacts, Qu
 from keyquorum_core.policy.lists import ControlledList
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.policy.seat import PolicySeat, SteadyTime
+from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.trust.bulletins import Accepted, Bulletins
@@ -136,6 +138,17 @@ class CustodianPolicy(PolicySeat):
             # A stricter policy must not wait for a review, or for a decision that the coordinator delays.
             seat.decide(ask, approvals)  # check
         return decision
+
+    def clock_problem(self) -> str:
+        """Why the clock stops all releases, and the cure. Empty if it does not."""
+        try:
+            self._kept_time.check()
+        except StateError:
+            return (
+                f"ITS CLOCK WAS SET BACK: it has shown {moment(self._kept_time.highest)} before. If it is wrong now,"
+                " correct it. Otherwise stop the custodian, and run: keyquorum-custodian forget-time --dir DIR"
+            )
+        return ""
 
     def all_in_force(self) -> list[tuple[PolicyEngine, Situation]]:
         """As :meth:`in_force`, and then the same for a change that waits. Each must permit a request."""

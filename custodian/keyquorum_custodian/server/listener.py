@@ -100,10 +100,10 @@ async def listen(
         await state.set(name, status)
     health_pb2_grpc.add_HealthServicer_to_server(state, server)
     reflection.enable_server_reflection((*services, health.SERVICE_NAME, reflection.SERVICE_NAME), server)
-    credentials, port = tls.server_credentials(identity, client_roots), 0
+    port = 0
     for place in filter(None, (local, address)):
         try:
-            port = server.add_secure_port(place, credentials)
+            port = server.add_secure_port(place, tls.server_credentials(identity, client_roots))  # each needs its own
         except RuntimeError:
             port = 0
         if not port:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sqlite3
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -38,6 +38,8 @@ class JoiningStore:
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / MEMORY
+        self.clock: Callable[[], float] = time.time
+        """The time by which documents begin and end, in unix seconds."""
 
     def get(self, name: str) -> bytes:
         """A note. It is empty if it was never written."""
@@ -93,7 +95,7 @@ class JoiningStore:
         """A register in which to look up words. Stores nothing, because only the words say which rosters are true."""
         with self._transaction() as database:
             settled = [data for (data,) in database.execute("SELECT data FROM items WHERE settled")]
-        return Register(self.request.cluster, None, settled, [*self.items(), *offered], int(time.time()))
+        return Register(self.request.cluster, None, settled, [*self.items(), *offered], int(self.clock()))
 
     def items(self) -> list[bytes]:
         with self._transaction() as database:
@@ -113,7 +115,7 @@ class JoiningStore:
         newer one by hand. With ``strangers``, requests that wait for admission are stored, too. ``keep`` is
         another list of members whose requests stay.
         """
-        own, operator, now = self.request, self.sponsor, int(time.time())
+        own, operator, now = self.request, self.sponsor, int(self.clock())
         roster, asked_at = self.get("roster").decode(), int(self.get("asked_at") or 0)
         sponsor = None if operator is None else Sponsor(operator, roster, asked_at, not self.get("unreached"))
         with self._transaction() as database:

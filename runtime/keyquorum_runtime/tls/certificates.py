@@ -118,13 +118,15 @@ def is_authority(certificate: bytes) -> bool:
 def issue_own(authority: TlsIdentity, *, now: int, days: int = OWN_DAYS) -> TlsIdentity:
     """Issue a certificate with a new key and the authority's own name. It ends no later than the authority.
 
-    It begins a day early. So a peer whose clock is behind can connect, and is told about its clock."""
+    It begins no later than the authority, and at least a day early. So peers still connect if this clock is ahead or
+    theirs is behind, and can say which one is wrong."""
     issuer = _load(authority.certificate)
     names = issuer.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     common = str(issuer.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
     key = ec.generate_private_key(ec.SECP256R1())
     end = min(now + days * DAY, _end(issuer))
     start = min(now, end) - DAY  # a node whose authority has expired must still start, to say so and offer a new one
+    start = min(start, int(issuer.not_valid_before_utc.timestamp()))
     builder = _builder(names, _subject(*common.split(" ", 1)), key.public_key(), start, end)
     return _pem(builder.issuer_name(issuer.subject).sign(private_key(authority.key), hashes.SHA256()), key)
 

@@ -108,6 +108,11 @@ def test_killed_commands_are_repeated_and_the_successor_is_lost_too(linked):
 
 @pytest.mark.soak
 def test_a_pool_and_a_custodian_without_a_port_follow(linked):
+    settings = linked.folder("is-1") / "custodian.toml"
+    linked.stop("is-1")
+    settings.write_text(f'connect_to = ["{linked.host}:7443"]\n' + settings.read_text())
+    linked.serve("is-1")
+    linked.declare(custodians={"ch-1": None, "de-1": None, "is-1": {"address": "none"}})
     link = linked.json(COORDINATOR, "keyquorum-coordinator link --dir DIR")["link"]
     words = linked.json("olga", "keyquorum sign")["own_words"]
     as_pool = "--pool --name gpu --evidence development --dir DIR"
@@ -121,10 +126,6 @@ def test_a_pool_and_a_custodian_without_a_port_follow(linked):
     applying.finish()
     pool.finish()
     linked.run("replica", f"{as_replica} --no-start")
-    settings = linked.folder("is-1") / "custodian.toml"
-    linked.stop("is-1")
-    settings.write_text(f'connect_to = ["{linked.host}:7443"]\n' + settings.read_text().replace("connect_to", "# "))
-    linked.serve("is-1")
 
     replacement = Replacement(linked)
     replacement.complete()

@@ -120,7 +120,7 @@ def test_a_wrong_clock_is_named(site):
         assert word in refused
     process.environment |= wrong.environment
     site.restart(process)
-    eventually(lambda: "clock differs from the coordinator's by -" in site.findings("is-1"), "it is named", 60)
+    eventually(lambda: "behind the others'" in site.findings("is-1"), "it is named", 60)
     site.run_job()
     process.environment |= site.clock.environment
     site.restart(process)

@@ -24,7 +24,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_core.leaves.types import NO_POLICY, JobDenied, parse_leaf
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.lists import ControlledList, ListEntry
-from keyquorum_core.times import moment
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from tests.support import policies
@@ -165,17 +164,14 @@ def test_an_expired_bundle_or_list_takes_nothing_in(desk: Desk) -> None:
     assert "policy" in desk.denies(Reason.EXPIRED).message
 
 
-def test_a_clock_set_back_is_noticed_also_over_a_restart(desk: Desk) -> None:
+def test_a_clock_that_was_ahead_leaves_no_trace(desk: Desk) -> None:
     now = int(time.time())
-    desk.clock.now = now + 4000
+    desk.write(RESEARCH, 2, seconds=5000)
     desk.policy.check_submission(policies.job())
-    desk.clock.now = now + 3900
-    desk.policy.check_submission(policies.job())
+    desk.clock.now = now + 9000
+    desk.denies(Reason.EXPIRED)
     desk.clock.now = now
-    desk.denies(Reason.STATE)
-    desk.database.close()
-    desk.again()
-    assert desk.denies(Reason.STATE).expected == f"at least {moment(now + 4000 - 120)}"
+    desk.policy.check_submission(policies.job())
 
 
 def test_installing_verifies_first(desk: Desk, committee: FakeCommittee) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import re
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -288,11 +289,11 @@ async def test_clocks_rosters_ledger_ceremonies_and_drills_are_looked_at(world: 
         coordinator.change = change
         status = await client.status(max_skew=5)
     said = texts(status)
-    assert said["ch-1"] == "its clock differs from the coordinator's by -7.0 s"
+    assert said["ch-1"] == "its clock is 7 s behind the others'. Its admin corrects it"
     assert said["de-1"].startswith("has roster version 0")
     assert said["fr-1"].startswith("runs version 0.0.9, the coordinator 0.1.0")
     assert "has not reached ch-1, de-1, fr-1, is-1" in said["revocations"]
-    assert said["coordinator"].startswith("its clock differs from this machine's by +6")
+    assert re.fullmatch(r"its clock is .* behind the cluster's. Correct it", said["this machine"])
     assert "the coordinator has another roster than this profile" in [each.text for each in status.findings]
     assert said["ledger"].startswith("no quorum has cosigned it for 6 min")
     assert said["generate of next epoch 1"] == "waits until the admins of ch-1 approve"

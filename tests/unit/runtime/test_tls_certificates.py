@@ -54,6 +54,7 @@ def test_a_node_certifies_only_itself_for_90_days() -> None:
     assert names(made.certificate) == {"spiffe://demo/custodian/ch-1", "ch-1.custodian.demo.keyquorum"}
     assert made.key != authority.key
     assert dates_of(made.certificate)[1] == NOW + 190 * DAY
+    assert dates_of(made.certificate)[0] <= dates_of(authority.certificate)[0]
 
 
 def test_an_expired_authority_gives_its_node_an_expired_certificate() -> None:

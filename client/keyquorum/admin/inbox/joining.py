@@ -11,7 +11,9 @@ from keyquorum.cluster.files.keyfiles import PublicKeys, create_keys, unlock
 from keyquorum.cluster.profile import ROSTERS, load_profile
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.register import Register
+from keyquorum_core.operators.roster import MAX_ROSTER, peek_roster
 from keyquorum_runtime.disk.atomic import replace_file
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining import install
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
@@ -26,13 +28,20 @@ def key_file(profile: Path, role: str, name: str) -> Path:
     return profile.parent / f"{name}.key.json"
 
 
-def begin(link: str, profile: Path, role: str, name: str, passphrase: Callable[[Path], str]) -> Member:
-    """Makes the keys and the request, unless they exist. A profile that was written by hand keeps its keys."""
+def begin(
+    link: str, profile: Path, role: str, name: str, passphrase: Callable[[Path], str], roster: Path | None = None
+) -> Member:
+    """Makes the keys and the request, unless they exist. A profile that was written by hand keeps its keys.
+
+    An operator without a profile begins its chain with the file ``roster``, if it gives one."""
     folder = profile.parent
     found = open_link(link, folder, role, name)
     if not JoiningStore(folder).begun:
         pinned = load_profile(profile, expired=True).roster if profile.exists() else None
-        check_same(folder, pinned.cluster if pinned else found.cluster, found.cluster)
+        first = pinned
+        if pinned is None and roster is not None:
+            first = peek_roster(read_bytes(roster, "the roster", 2 * MAX_ROSTER))
+        check_same(folder, first.cluster if first else found.cluster, found.cluster)
         file = key_file(profile, role, name)
         if pinned or file.exists():
             keys = unlock(file, role, name, passphrase)
@@ -41,7 +50,7 @@ def begin(link: str, profile: Path, role: str, name: str, passphrase: Callable[[
             public = create_keys(folder, name, role, passphrase(file))
         parts = {"public": public.to_bytes(), "csr": install.signing_request(folder, role, name)}
         if role == "operator":
-            parts["roster"] = pinned.digest.encode() if pinned else b""
+            parts["roster"] = first.digest.encode() if first else b""
         make_request(folder, found, role, name, parts)
     return Member(folder)
 

@@ -14,6 +14,7 @@ from itertools import islice
 
 from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.backups import BackupHealth, backup_health
+from keyquorum.admin.status.clocks import clock_findings
 from keyquorum.admin.status.ends import calendar_of
 from keyquorum.admin.status.findings import Finding, find, outlook_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
@@ -310,7 +311,6 @@ async def cluster_status(
             version=message.version[:64],
             roster=roster,
             roster_pinned=pinned,
-            coordinator_skew_ms=skew,
             custodians=custodians,
             keys=keys,
             of_keys=of_keys,
@@ -320,8 +320,8 @@ async def cluster_status(
             drills=drills,
             unconfirmed=unconfirmed,
             unconfirmed_jobs=message.unconfirmed_jobs,
-            max_skew=max_skew,
         )
+        + tuple(clock_findings(custodians, profile.quorum, skew, max_skew))
         + tuple(Finding(False, "collateral", each[:1024]) for each in message.collateral_warnings[:64])
         + tuple(worker_findings(workers)),
     )

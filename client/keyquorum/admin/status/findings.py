@@ -62,7 +62,6 @@ def find(
     ending: Sequence[Expiry],
     roster: RosterHealth,
     roster_pinned: bool,
-    coordinator_skew_ms: int,
     custodians: Sequence[CustodianHealth],
     keys: Sequence[KeyHealth],
     of_keys: Sequence[Finding],
@@ -72,12 +71,10 @@ def find(
     drills: Sequence[Drill],
     unconfirmed: Sequence[Unconfirmed],
     unconfirmed_jobs: int,
-    max_skew: float,
 ) -> tuple[Finding, ...]:
     """All findings, the worst first.
 
-    ``version`` is the coordinator's version, ``ending`` has the roster and certificates that end soon, and ``max_skew``
-    is in seconds.
+    ``version`` is the coordinator's version, and ``ending`` has the roster and certificates that end soon.
     """
     found = [*of_keys, *(Finding(False, store[:32], why[:512]) for store, why in storage_problems.items())]
     found += [
@@ -92,7 +89,7 @@ def find(
     ]
     for custodian in custodians:
         found += _why_not_serving(custodian)
-        found += _of_custodian(custodian, version, roster, max_skew)
+        found += _of_custodian(custodian, version, roster)
     if len({each.revocations_version for each in custodians if each.described_at}) > 1:
         newest = max(each.revocations_version for each in custodians)
         behind = [each for each in custodians if each.described_at and each.revocations_version < newest]
@@ -112,15 +109,6 @@ def find(
         )
         for each in ending
     ]
-    if abs(coordinator_skew_ms) > 1000 * max(max_skew, 2):  # the coordinator reports its time in whole seconds
-        skew = "+" * (coordinator_skew_ms > 0) + duration(round(coordinator_skew_ms / 1000))
-        found.append(
-            Finding(
-                False,
-                "coordinator",
-                f"its clock differs from this machine's by {skew}",
-            )
-        )
     if ledger.problem:
         found.append(Finding(ledger.state in ("behind", "forked"), "ledger", f"{ledger.state}: {ledger.problem}"))
     if ledger.witnessed_at and now - ledger.witnessed_at > _LEDGER_WARNING:
@@ -251,19 +239,13 @@ def _why_not_serving(custodian: CustodianHealth) -> Iterator[Finding]:
         )
 
 
-def _of_custodian(custodian: CustodianHealth, version: str, roster: RosterHealth, max_skew: float) -> Iterator[Finding]:
+def _of_custodian(custodian: CustodianHealth, version: str, roster: RosterHealth) -> Iterator[Finding]:
     if custodian.unheard:
         yield Finding(
             False,
             custodian.custodian,
             f"returned from a backup without the testimony of {', '.join(custodian.unheard)}",
             verified=custodian.verified,
-        )
-    if abs(custodian.clock_skew_ms) > 1000 * max_skew:
-        yield Finding(
-            False,
-            custodian.custodian,
-            f"its clock differs from the coordinator's by {custodian.clock_skew_ms / 1000:+.1f} s",
         )
     if custodian.roster_digest and custodian.roster_digest != roster.digest:
         yield Finding(

@@ -65,6 +65,9 @@ def join(
     words: Annotated[str, typer.Option(help="The words that you heard on the telephone. Default: a prompt.")] = "",
     profile: ProfileOption = "",
     passphrase_file: output.PassphraseFileOption = None,
+    roster: Annotated[
+        Path | None, typer.Option(help="With --first: the roster with which custodians have installed you.")
+    ] = None,
 ) -> None:
     """Join a cluster as an owner or operator.
 
@@ -84,6 +87,8 @@ def join(
 
     if first and (words or role != "operator"):
         raise typer.BadParameter("needs --role operator, and no --words", param_hint="--first")
+    if roster is not None and not first:
+        raise typer.BadParameter("needs --first", param_hint="--roster")
 
     def passphrase(file: Path) -> str:
         if file.exists():
@@ -103,7 +108,7 @@ def join(
     if successor := find_successor(link, path.parent):
         _move_to(successor, path, f"{role} {name}", words, passphrase_file)
         return
-    member = begin(link, path, role, name, passphrase)
+    member = begin(link, path, role, name, passphrase, roster)
     output.note(f"Back up {path.parent} and your passphrase. Your keys cannot be made a second time.")
     if first:
         member.memory.trust(member.request)

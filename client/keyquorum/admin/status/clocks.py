@@ -1,0 +1,42 @@
+"""Names the machine whose clock is wrong. A quorum of custodians says what is right."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from keyquorum.admin.status.findings import Finding
+from keyquorum.admin.status.health import CustodianHealth
+from keyquorum_core.quorum import Quorum
+from keyquorum_core.release.clocks import compared, wrong_clocks
+
+__all__ = ["clock_findings"]
+
+_WHOLE_SECONDS = 2
+"""The coordinator reports its time in whole seconds."""
+
+
+def clock_findings(
+    custodians: Sequence[CustodianHealth], quorum: Quorum, coordinator_skew_ms: int, max_skew: float
+) -> Iterator[Finding]:
+    """``coordinator_skew_ms`` is the coordinator's reported time minus this machine's. ``max_skew`` is in seconds."""
+    skews = {each.custodian: each.clock_skew_ms / 1000 for each in custodians if each.described_at}
+    coordinator_error, errors = wrong_clocks(skews, quorum, max_skew)
+    if coordinator_error:
+        yield Finding(
+            False,
+            "coordinator",
+            f"its clock is {compared(coordinator_error)} the custodians'. Its admin corrects it",
+        )
+    for name, error in errors.items():
+        then = ". If it still does not serve then, its status says how to run `forget-time`" if error > 0 else ""
+        yield Finding(False, name, f"its clock is {compared(error)} the others'. Its admin corrects it{then}")
+    own_error = -coordinator_skew_ms / 1000
+    tolerance = max(max_skew, _WHOLE_SECONDS)
+    # A coordinator reports the custodians' time in place of its own, unless it is nearly right or of an old release.
+    if abs(own_error) <= tolerance or abs(own_error + coordinator_error) <= tolerance:
+        return
+    if quorum.is_qualified(skews):
+        yield Finding(False, "this machine", f"its clock is {compared(own_error)} the cluster's. Correct it")
+    else:
+        text = f"its clock is {compared(-own_error)} this machine's. Correct the one that is wrong"
+        yield Finding(False, "coordinator", text)
