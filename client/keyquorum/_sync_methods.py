@@ -762,7 +762,8 @@ class SyncMethods(ABC):
         """Upload a sealed file, so that jobs can use it. Only the blocks that the store lacks are sent.
 
         With ``verify``, every block is also read back, and changed ones are replaced. Raises ``EXISTS`` if another of
-        the owner's data sets has its name, ``DIGEST`` if the file is damaged, ``QUOTA`` and ``STORAGE``.
+        the owner's data sets has its name, ``DIGEST`` if the file is damaged, ``UNSEAL`` if it is sealed to another
+        cluster, ``QUOTA`` and ``STORAGE``.
         """
         return self._run(self._async.data_push(path, connections=connections, verify=verify, progress=progress))
 
@@ -837,6 +838,8 @@ class SyncMethods(ABC):
     def transfer(self, to: str, *, identity: str | os.PathLike[str] | None = None) -> TransferRecord:
         """Hand your name, with its data, grants and services, to the owner ``to``. Your own keys then stop working.
 
+        Your jobs' results are not passed on, so fetch them first.
+
         This takes effect after a public waiting period, and only if the heir calls :meth:`transfer_accept`. Until then,
         :meth:`transfer_cancel` undoes it. ``identity`` is the heir's public key file. It is needed only if the heir is
         a new identity with your own name.
@@ -854,10 +857,10 @@ class SyncMethods(ABC):
     ) -> bytes:
         """Sign the transfer of an owner that is gone, for :meth:`transfer_send`. For operators.
 
-        The heir can open only what is under epochs whose policy has ``recoverable``. If ``to`` is None, this cancels
-        the transfer that waits. ``old_identity`` is the fingerprint or public key file of the identity that retires. It
-        is needed if the owner is removed or replaced, and to cancel a transfer that is not in the ledger yet.
-        ``operator_keys`` are the key files of other operators who sign.
+        The heir can open only what is under epochs whose policy has ``recoverable``, and a warning in the log
+        names the others. If ``to`` is None, this cancels the transfer that waits. ``old_identity`` is the fingerprint
+        or public key file of the identity that retires. It is needed if the owner is removed or replaced, and to cancel
+        a transfer that is not in the ledger yet. ``operator_keys`` are the key files of other operators who sign.
         """
         return self._run(
             self._async.order_transfer(

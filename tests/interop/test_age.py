@@ -81,6 +81,29 @@ def test_age_encrypts_without_a_cluster_and_decrypts_after_a_rotation(running, s
     assert "UNSEAL" in shell("age", "-d", "-i", "identity.txt", given=changed, owner=True, fails=True)
 
 
+def test_files_of_age_open_from_backups(running, shell, tmp_path):
+    recipient = recipient_of(running, shell)
+    plaintexts = {"empty": b"", "one-chunk": bytes(64 << 10), "armored": b"notes" * 30000}
+    for name, plaintext in plaintexts.items():
+        options = ["--armor"] * (name == "armored")
+        (tmp_path / f"{name}.age").write_bytes(shell("age", "-r", recipient, *options, given=plaintext))
+    files = [f"{name}.age" for name in plaintexts]
+    recover = "keyquorum", "recover", *files, "--dir", "rescue", "--profile", running.layout.profile
+    digest = json.loads(shell(*recover, "--json", owner=True))["digest"]
+
+    def admin(*arguments):
+        shell("keyquorum-custodian", "backup", *arguments, KEYQUORUM_RECIPIENT_PASSPHRASE="vault")
+
+    admin("keygen", "vault")
+    for name, _ in running.layout.custodians:
+        admin("--dir", running.layout.custodian(name), "--to", "vault.pub", "--out", name)
+        options = "--recipient-key", "vault", "--digest", digest, "--out", f"{name}.kqr"
+        admin("answer", name, "rescue/request.kqr", *options)
+        recover += "--answer", f"{name}.kqr"
+    shell(*recover, owner=True)
+    assert {path.name: path.read_bytes() for path in (tmp_path / "rescue/opened").iterdir()} == plaintexts
+
+
 def test_sops(running, shell, tmp_path):
     recipient = recipient_of(running, shell, "--dir", "shared", "--until", "90d")
     (tmp_path / "values.json").write_text('{"password": "hunter2"}')

@@ -16,8 +16,11 @@ from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.changes import Changes, is_certain, still_waits
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_of
+from keyquorum.cluster.held_epochs import all_epochs
+from keyquorum.cluster.keys import fetch_keys
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
+from keyquorum.data.uses import some_of
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import PATIENCE
@@ -35,7 +38,7 @@ from keyquorum_core.changes.transfers import (
 )
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER, PRINCIPAL, SHA256_HEX, check
-from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_runtime.rpc.claimed import shown
 from keyquorum_runtime.timestamps import LAST_SECOND
@@ -95,6 +98,7 @@ class TransferMethods:
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._warned: set[str] = set()
 
     async def owner(self, name: str | None = None) -> OwnerRecord:
         """Return who controls an owner's name, by default yours, and which transfers wait.
@@ -132,6 +136,8 @@ class TransferMethods:
     async def transfer(self, to: str, *, identity: str | os.PathLike[str] | None = None) -> TransferRecord:
         """Hand your name, with its data, grants and services, to the owner ``to``. Your own keys then stop working.
 
+        Your jobs' results are not passed on, so fetch them first.
+
         This takes effect after a public waiting period, and only if the heir calls :meth:`transfer_accept`. Until then,
         :meth:`transfer_cancel` undoes it. ``identity`` is the heir's public key file. It is needed only if the heir is
         a new identity with your own name.
@@ -154,10 +160,10 @@ class TransferMethods:
     ) -> bytes:
         """Sign the transfer of an owner that is gone, for :meth:`transfer_send`. For operators.
 
-        The heir can open only what is under epochs whose policy has ``recoverable``. If ``to`` is None, this cancels
-        the transfer that waits. ``old_identity`` is the fingerprint or public key file of the identity that retires. It
-        is needed if the owner is removed or replaced, and to cancel a transfer that is not in the ledger yet.
-        ``operator_keys`` are the key files of other operators who sign.
+        The heir can open only what is under epochs whose policy has ``recoverable``, and a warning in the log
+        names the others. If ``to`` is None, this cancels the transfer that waits. ``old_identity`` is the fingerprint
+        or public key file of the identity that retires. It is needed if the owner is removed or replaced, and to cancel
+        a transfer that is not in the ledger yet. ``operator_keys`` are the key files of other operators who sign.
         """
         check(PRINCIPAL, owner, "owner name")
         heir = "" if to is None else await self._heir(to, identity)
@@ -167,6 +173,7 @@ class TransferMethods:
             await self._require_waiting(value)
         if to is not None:
             await _warn_of_lost_name(self._changes(), value)
+            await self._warn_of_lost_data(owner)
         signers = [await self._session.unlocked("operator")]
         signers += [await self._session.other_operator(Path(each)) for each in operator_keys]
         change = await self._change(value, _TO_SIGN)
@@ -176,6 +183,9 @@ class TransferMethods:
 
     async def transfer_send(self, order: bytes) -> TransferRecord:
         """Enter a transfer or a cancellation that the operators' threshold has signed. For operators."""
+        _, value = await asyncio.to_thread(open_transfer, order, self._session.profile.roster)
+        if value.heir:
+            await self._warn_of_lost_data(value.owner)
         return await self._enter("operator", order)
 
     async def transfer_accept(
@@ -211,6 +221,8 @@ class TransferMethods:
                 "warning: no quorum confirms that %s was an identity of %s. Compare it with your own records",
                 *(giver, owner),
             )
+        if found.by_operators:
+            await self._warn_of_lost_data(owner)
         value, now = Acceptance(me.owner, me.identity, found.digest), int(self._session.clock())
         last = _last_moment((await changes.read([value.topic])).statements, now, PATIENCE)
         signer = (await self._session.unlocked("owner")).identity
@@ -230,6 +242,36 @@ class TransferMethods:
         # Each content enters only once, so two cancellations within one second must differ.
         change = replace(change, version=1 + secrets.randbelow(MAX_INTEGER))
         return await self._enter("owner", sign_bulletin(change, [(await self._session.unlocked("owner")).identity]))
+
+    async def _warn_of_lost_data(self, owner: str) -> None:
+        """For the operators' transfer. Delegates may be the last who can read, and the transfer ends their rights."""
+        try:
+            closed = await self._unrecoverable()
+        except KeyquorumError:
+            closed = ["any key that is not recoverable"]
+        text = (
+            f"warning: after this transfer, NO ONE can open what {owner} has under {some_of(closed)}: the heir gets"
+            f" only recoverable epochs, and all delegations end. If a member of its team can still read, let it copy"
+            f" that data first. Operators stop a waiting transfer with `keyquorum identity cancel --owner {owner}`"
+        )
+        if closed and text not in self._warned:
+            self._warned.add(text)
+            _LOG.warning("%s", text)
+
+    async def _unrecoverable(self) -> list[str]:
+        """Each key with its epochs that exist and are not recoverable."""
+        connection = self._session.connection()
+        profile = self._session.profile
+        closed = []
+        # This only informs people, so the coordinator's list of keys is enough. Their certificates are verified.
+        for newest in shown(await fetch_keys(connection, profile)):
+            if newest.policy.canary:
+                continue
+            epochs = await all_epochs(connection, profile, newest.key_id) if newest.epoch > 1 else (newest,)
+            numbers = sorted(each.epoch for each in epochs if each.state != "destroyed" and not each.policy.recoverable)
+            if numbers:
+                closed.append(f"key {newest.key_id} (epoch {some_of([str(number) for number in numbers])})")
+        return closed
 
     def _changes(self, role: str | None = None) -> Changes:
         changes = self._session.changes(role)

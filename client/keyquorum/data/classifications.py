@@ -1,29 +1,45 @@
-"""Asks whether the cluster knows a classification. Data under an unknown one could never be opened."""
+"""Asks whether the cluster could ever open some data, by its classification and its header."""
 
 from __future__ import annotations
 
+import logging
+
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
+from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_protos.v1.coordinator_pb2 import CheckClassificationRequest
+from keyquorum_protos.v1.coordinator_pb2 import CheckClassificationRequest, CheckClassificationResponse
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["check_classification", "check_with_profile"]
+__all__ = ["check_classification", "check_header", "check_with_profile"]
+
+_LOG = logging.getLogger("keyquorum")
 
 
 async def check_classification(connection: Connection, classification: str) -> bool:
-    """Whether a quorum confirmed it. Raises ``POLICY``, with the valid choices, if no quorum knows it.
+    """Whether a quorum confirmed it. Raises ``POLICY``, with the valid choices, if no quorum knows it."""
+    return (await _ask(connection, CheckClassificationRequest(classification=classification))).known
 
-    This only finds mistakes and protects no key. So it is no error if the cluster is away, or of an earlier release.
-    """
-    request = CheckClassificationRequest(classification=classification)
+
+async def check_header(connection: Connection, header: DataSetHeader) -> None:
+    """Raises as :func:`check_classification`, and ``UNSEAL`` if no quorum can open the header. No key is released."""
+    about = header.description
+    request = CheckClassificationRequest(classification=about.classification, header=header.encoded)
+    if (await _ask(connection, request)).header_untried:
+        _LOG.warning(
+            "warning: too few custodians have tried whether %s opens here. Keep its original until it has opened.",
+            about.name,
+        )
+
+
+async def _ask(connection: Connection, request: CheckClassificationRequest) -> CheckClassificationResponse:
+    """This only finds mistakes and protects no key. So the cluster may be away, or of an earlier release."""
     try:
-        answer = await connection.unary(connection.cluster.CheckClassification, request, patient=False)
+        return hint(await connection.unary(connection.cluster.CheckClassification, request, patient=False))
     except KeyquorumError as error:
-        if error.reason is Reason.POLICY:
+        if error.reason in (Reason.POLICY, Reason.UNSEAL):
             raise
-        return False
-    return hint(answer).known
+        return CheckClassificationResponse()
 
 
 async def check_with_profile(profile: Profile, classification: str) -> bool:

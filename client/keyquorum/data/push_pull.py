@@ -17,7 +17,7 @@ from typing import Final
 from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.files.placing import open_unfollowed
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
-from keyquorum.data.classifications import check_classification
+from keyquorum.data.classifications import check_header
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import DataSet, Store
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
@@ -48,7 +48,7 @@ async def push(
     """Upload the blocks that the store lacks. With ``verify``, also read each block back, and replace changed ones."""
     with _using(path):
         header = await asyncio.to_thread(read_sealed, path)
-        await check_classification(store.connection, header.description.classification)
+        await check_header(store.connection, header)
         meter = _Meter(progress, Stage.UPLOAD, header)
         async with _transfer(store, header, connections, meter) as transfer:
             layout = transfer.layout

@@ -50,7 +50,8 @@ class StorageMethods:
         """Upload a sealed file, so that jobs can use it. Only the blocks that the store lacks are sent.
 
         With ``verify``, every block is also read back, and changed ones are replaced. Raises ``EXISTS`` if another of
-        the owner's data sets has its name, ``DIGEST`` if the file is damaged, ``QUOTA`` and ``STORAGE``.
+        the owner's data sets has its name, ``DIGEST`` if the file is damaged, ``UNSEAL`` if it is sealed to another
+        cluster, ``QUOTA`` and ``STORAGE``.
         """
         pushed = await push(
             Store(self._session), Path(path), connections=connections, verify=verify, progress=progress or silent

@@ -26,7 +26,7 @@ from keyquorum_runtime.rpc.errors import from_status
 if TYPE_CHECKING:
     from keyquorum_protos.v1.advice_pb2_grpc import PolicyAdviceAsyncStub
 
-__all__ = ["check_classification", "decisive_refusal", "require_possible"]
+__all__ = ["check_classification", "decisive_refusal", "require_possible", "try_header"]
 
 _SECONDS: Final = 3.0
 _CLASSIFICATION: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
@@ -76,6 +76,25 @@ async def check_classification(fanout: Fanout, classification: str) -> bool:
         actual=classification,
         next_step="Seal the data with one of these classifications, or ask the policy's signers to add yours.",
     )
+
+
+async def try_header(fanout: Fanout, header: bytes) -> bool:
+    """Whether a quorum has tried the header. Raises :class:`RefusedError` (``UNSEAL``) if no quorum can open it."""
+    quorum = fanout.quorum
+    request = pb.TryHeaderRequest(header=header)
+
+    def agreeing(answers: Mapping[str, pb.TryHeaderResponse]) -> set[str]:
+        return {name for name, answer in answers.items() if not answer.foreign}
+
+    answers = await _ask_all(fanout, quorum, lambda stub: stub.TryHeader(request, timeout=_SECONDS), agreeing)
+    foreign = RefusedError(
+        Reason.UNSEAL,
+        "the file is sealed to another cluster with the same names, or its header is faulty. It can never open here",
+        next_step="Decrypt it in the cluster that it was sealed for. Then seal the data with this cluster's key.",
+    )
+    if (error := decisive_refusal(dict.fromkeys(answers.keys() - agreeing(answers), foreign), quorum)) is not None:
+        raise error
+    return quorum.is_qualified(agreeing(answers))
 
 
 async def _ask_all(

@@ -12,14 +12,22 @@ slow down decisions.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["EXPORT_LIST", "LIST_KINDS", "NO_LISTING", "SANCTIONS_LIST", "ControlledList", "ListEntry"]
+__all__ = [
+    "EXPORT_LIST",
+    "LIST_KINDS",
+    "NO_LISTING",
+    "SANCTIONS_LIST",
+    "ControlledList",
+    "ListEntry",
+    "warnings_of_unread",
+]
 
 EXPORT_LIST: Final = "export-list"
 SANCTIONS_LIST: Final = "sanctions-list"
@@ -128,3 +136,13 @@ class ControlledList:
             entries.append(ListEntry(kind, name, classes))
         fields.done()
         return ControlledList(version, entries)
+
+
+def warnings_of_unread(kinds: Collection[str], read: Collection[str]) -> list[str]:
+    """A warning for each list among the bulletins of these ``kinds``, unless the policy ``read``s it by its name."""
+    return [
+        f"the {name} list STOPS NOTHING, because the policy does not read it. Add `lists: [{name}]` to each"
+        " classification that it is for, and sign the policy again"
+        for name, kind in LIST_KINDS.items()
+        if kind in kinds and name not in read
+    ]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError, printable
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, printable
 from keyquorum_core.times import moment
 from keyquorum_custodian.cli.options import Directory, Json, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
@@ -89,12 +90,14 @@ def _install(directory: Path, envelope: bytes, as_json: bool) -> None:
         if error.reason is not Reason.UNAVAILABLE:
             raise
         left = leave_document(directory, envelope)
+        _warn_of_unread_lists(directory, left.kind)
         if as_json:
             out = {"kind": left.kind, "version": left.version, "digest": left.digest, "accepted": False}
             typer.echo(json.dumps(out))
         else:
             typer.echo(f"Saved for the custodian's next start: {left.name}, {left.digest[:16]}")
         return
+    _warn_of_unread_lists(directory, accepted["kind"])
     if as_json:
         typer.echo(json.dumps({**accepted, "accepted": True}))
         return
@@ -102,6 +105,24 @@ def _install(directory: Path, envelope: bytes, as_json: bool) -> None:
     if accepted["kind"] == "revocations":
         for line in accepted["changes"] or ["nothing changed"]:
             typer.echo(f"  {printable(line)}")
+
+
+def _warn_of_unread_lists(directory: Path, installed_kind: str) -> None:
+    """After a list or a policy was installed, says which lists the policy ignores."""
+    from keyquorum_core.operators.bulletin import peek_bulletin
+    from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
+    from keyquorum_core.policy.lists import LIST_KINDS, warnings_of_unread
+    from keyquorum_custodian.config import load_config
+
+    if installed_kind not in (POLICY_KIND, *LIST_KINDS.values()):
+        return
+    config = load_config(directory)
+    files = {path.stem: path for path in config.path(config.bulletins).glob("*.json")}
+    if POLICY_KIND in files:
+        with suppress(KeyquorumError):  # `documents` reports a policy that cannot be read
+            policy = PolicyBundle.read(peek_bulletin(_read(files[POLICY_KIND])).body)
+            for warning in warnings_of_unread(files, policy.policies.lists):
+                typer.echo(f"WARNING: {warning}.", err=True)
 
 
 def documents(directory: Directory, as_json: Json = False) -> None:

@@ -47,6 +47,7 @@ def renew(
     from keyquorum_custodian.operator.client import prepare_renewal
     from keyquorum_custodian.renewal import newest_roster, prepare
     from keyquorum_custodian.tls_files import NEXT
+    from keyquorum_runtime.disk.outputs import replace_output
     from keyquorum_runtime.system.process import harden
 
     with refusals(as_json):
@@ -63,7 +64,7 @@ def renew(
             envelope, made = asyncio.run(prepare_renewal(directory, address=address, again=again))
         custodian, card = open_card(envelope, cluster=config.cluster).custodian, out or config.path(NEXT) / CARD
         if out is not None:
-            out.write_bytes(envelope)
+            replace_output(out, envelope)
         if as_json:
             facts = {
                 "custodian": custodian.id,

@@ -26,7 +26,7 @@ from google.rpc import status_pb2 as google_dot_rpc_dot_status__pb2
 from keyquorum_protos.v1 import outlook_pb2 as keyquorum__protos_dot_v1_dot_outlook__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n keyquorum_protos/v1/advice.proto\x12\x0ckeyquorum.v1\x1a\x17google/rpc/status.proto\x1a!keyquorum_protos/v1/outlook.proto\"3\n\x0e\x46oreseeRequest\x12\x10\n\x08manifest\x18\x01 \x01(\x0c\x12\x0f\n\x07headers\x18\x02 \x03(\x0c\"6\n\x0f\x46oreseeResponse\x12#\n\x07refusal\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\"\x1c\n\x1aListClassificationsRequest\"?\n\x1bListClassificationsResponse\x12\r\n\x05names\x18\x01 \x03(\t\x12\x11\n\tunlimited\x18\x02 \x01(\x08\x32\x99\x02\n\x0cPolicyAdvice\x12\x46\n\x07\x46oresee\x12\x1c.keyquorum.v1.ForeseeRequest\x1a\x1d.keyquorum.v1.ForeseeResponse\x12j\n\x13ListClassifications\x12(.keyquorum.v1.ListClassificationsRequest\x1a).keyquorum.v1.ListClassificationsResponse\x12U\n\x0cShowSubjects\x12!.keyquorum.v1.ShowSubjectsRequest\x1a\".keyquorum.v1.ShowSubjectsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n keyquorum_protos/v1/advice.proto\x12\x0ckeyquorum.v1\x1a\x17google/rpc/status.proto\x1a!keyquorum_protos/v1/outlook.proto\"3\n\x0e\x46oreseeRequest\x12\x10\n\x08manifest\x18\x01 \x01(\x0c\x12\x0f\n\x07headers\x18\x02 \x03(\x0c\"6\n\x0f\x46oreseeResponse\x12#\n\x07refusal\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\"\x1c\n\x1aListClassificationsRequest\"?\n\x1bListClassificationsResponse\x12\r\n\x05names\x18\x01 \x03(\t\x12\x11\n\tunlimited\x18\x02 \x01(\x08\"\"\n\x10TryHeaderRequest\x12\x0e\n\x06header\x18\x01 \x01(\x0c\"$\n\x11TryHeaderResponse\x12\x0f\n\x07\x66oreign\x18\x01 \x01(\x08\x32\xe7\x02\n\x0cPolicyAdvice\x12\x46\n\x07\x46oresee\x12\x1c.keyquorum.v1.ForeseeRequest\x1a\x1d.keyquorum.v1.ForeseeResponse\x12j\n\x13ListClassifications\x12(.keyquorum.v1.ListClassificationsRequest\x1a).keyquorum.v1.ListClassificationsResponse\x12L\n\tTryHeader\x12\x1e.keyquorum.v1.TryHeaderRequest\x1a\x1f.keyquorum.v1.TryHeaderResponse\x12U\n\x0cShowSubjects\x12!.keyquorum.v1.ShowSubjectsRequest\x1a\".keyquorum.v1.ShowSubjectsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,6 +41,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LISTCLASSIFICATIONSREQUEST']._serialized_end=247
   _globals['_LISTCLASSIFICATIONSRESPONSE']._serialized_start=249
   _globals['_LISTCLASSIFICATIONSRESPONSE']._serialized_end=312
-  _globals['_POLICYADVICE']._serialized_start=315
-  _globals['_POLICYADVICE']._serialized_end=596
+  _globals['_TRYHEADERREQUEST']._serialized_start=314
+  _globals['_TRYHEADERREQUEST']._serialized_end=348
+  _globals['_TRYHEADERRESPONSE']._serialized_start=350
+  _globals['_TRYHEADERRESPONSE']._serialized_end=386
+  _globals['_POLICYADVICE']._serialized_start=389
+  _globals['_POLICYADVICE']._serialized_end=748
 # @@protoc_insertion_point(module_scope)

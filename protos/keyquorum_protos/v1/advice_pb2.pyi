@@ -105,3 +105,42 @@ class ListClassificationsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListClassificationsResponse: _TypeAlias = ListClassificationsResponse  # noqa: Y015
+
+@_typing.final
+class TryHeaderRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    header: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        header: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TryHeaderRequest: _TypeAlias = TryHeaderRequest  # noqa: Y015
+
+@_typing.final
+class TryHeaderResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FOREIGN_FIELD_NUMBER: _builtins.int
+    foreign: _builtins.bool
+    """This custodian has the epoch that the header names, and its parts do not open."""
+    def __init__(
+        self,
+        *,
+        foreign: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["foreign", b"foreign"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TryHeaderResponse: _TypeAlias = TryHeaderResponse  # noqa: Y015

@@ -48,6 +48,11 @@ class PolicyAdviceStub(object):
                 request_serializer=keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsResponse.FromString,
                 _registered_method=True)
+        self.TryHeader = channel.unary_unary(
+                '/keyquorum.v1.PolicyAdvice/TryHeader',
+                request_serializer=keyquorum__protos_dot_v1_dot_advice__pb2.TryHeaderRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_advice__pb2.TryHeaderResponse.FromString,
+                _registered_method=True)
         self.ShowSubjects = channel.unary_unary(
                 '/keyquorum.v1.PolicyAdvice/ShowSubjects',
                 request_serializer=keyquorum__protos_dot_v1_dot_outlook__pb2.ShowSubjectsRequest.SerializeToString,
@@ -74,6 +79,13 @@ class PolicyAdviceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def TryHeader(self, request, context):
+        """Whether this custodian's seeds open its parts of a data set's header. No part leaves.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ShowSubjects(self, request, context):
         """Shows the documents of stored subjects, so that a statement can have verdicts on them (docs/spec/outlook.md).
         """
@@ -93,6 +105,11 @@ def add_PolicyAdviceServicer_to_server(servicer, server):
                     servicer.ListClassifications,
                     request_deserializer=keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsResponse.SerializeToString,
+            ),
+            'TryHeader': grpc.unary_unary_rpc_method_handler(
+                    servicer.TryHeader,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_advice__pb2.TryHeaderRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_advice__pb2.TryHeaderResponse.SerializeToString,
             ),
             'ShowSubjects': grpc.unary_unary_rpc_method_handler(
                     servicer.ShowSubjects,
@@ -157,6 +174,33 @@ class PolicyAdvice(object):
             '/keyquorum.v1.PolicyAdvice/ListClassifications',
             keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TryHeader(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.PolicyAdvice/TryHeader',
+            keyquorum__protos_dot_v1_dot_advice__pb2.TryHeaderRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_advice__pb2.TryHeaderResponse.FromString,
             options,
             channel_credentials,
             insecure,

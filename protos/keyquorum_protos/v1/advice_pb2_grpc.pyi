@@ -40,6 +40,8 @@ class PolicyAdviceStub:
     Foresee: _grpc.UnaryUnaryMultiCallable[_advice_pb2.ForeseeRequest, _advice_pb2.ForeseeResponse]
     """Whether this custodian would refuse a job or service to every worker."""
     ListClassifications: _grpc.UnaryUnaryMultiCallable[_advice_pb2.ListClassificationsRequest, _advice_pb2.ListClassificationsResponse]
+    TryHeader: _grpc.UnaryUnaryMultiCallable[_advice_pb2.TryHeaderRequest, _advice_pb2.TryHeaderResponse]
+    """Whether this custodian's seeds open its parts of a data set's header. No part leaves."""
     ShowSubjects: _grpc.UnaryUnaryMultiCallable[_outlook_pb2.ShowSubjectsRequest, _outlook_pb2.ShowSubjectsResponse]
     """Shows the documents of stored subjects, so that a statement can have verdicts on them (docs/spec/outlook.md)."""
 
@@ -54,6 +56,8 @@ class PolicyAdviceAsyncStub(PolicyAdviceStub):
     Foresee: _aio.UnaryUnaryMultiCallable[_advice_pb2.ForeseeRequest, _advice_pb2.ForeseeResponse]  # type: ignore[assignment]
     """Whether this custodian would refuse a job or service to every worker."""
     ListClassifications: _aio.UnaryUnaryMultiCallable[_advice_pb2.ListClassificationsRequest, _advice_pb2.ListClassificationsResponse]  # type: ignore[assignment]
+    TryHeader: _aio.UnaryUnaryMultiCallable[_advice_pb2.TryHeaderRequest, _advice_pb2.TryHeaderResponse]  # type: ignore[assignment]
+    """Whether this custodian's seeds open its parts of a data set's header. No part leaves."""
     ShowSubjects: _aio.UnaryUnaryMultiCallable[_outlook_pb2.ShowSubjectsRequest, _outlook_pb2.ShowSubjectsResponse]  # type: ignore[assignment]
     """Shows the documents of stored subjects, so that a statement can have verdicts on them (docs/spec/outlook.md)."""
 
@@ -77,6 +81,14 @@ class PolicyAdviceServicer(metaclass=_abc_1.ABCMeta):
         request: _advice_pb2.ListClassificationsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_advice_pb2.ListClassificationsResponse, _abc.Awaitable[_advice_pb2.ListClassificationsResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def TryHeader(
+        self,
+        request: _advice_pb2.TryHeaderRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_advice_pb2.TryHeaderResponse, _abc.Awaitable[_advice_pb2.TryHeaderResponse]]:
+        """Whether this custodian's seeds open its parts of a data set's header. No part leaves."""
 
     @_abc_1.abstractmethod
     def ShowSubjects(

@@ -88,7 +88,8 @@ class ClusterServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CheckClassification(self, request, context):
-        """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Caller role: owner.
+        """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Fails with UNSEAL
+        if no quorum opens the header. Caller role: owner.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -40,7 +40,9 @@ class ClusterStub:
     ListWorkers: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.ListWorkersRequest, _coordinator_pb2.ListWorkersResponse]
     """The connected workers and what they provide, by name. Caller roles: owner, operator."""
     CheckClassification: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.CheckClassificationRequest, _coordinator_pb2.CheckClassificationResponse]
-    """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Caller role: owner."""
+    """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Fails with UNSEAL
+    if no quorum opens the header. Caller role: owner.
+    """
     GetEvidence: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetEvidenceRequest, _coordinator_pb2.GetEvidenceResponse]
     """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator."""
 
@@ -56,7 +58,9 @@ class ClusterAsyncStub(ClusterStub):
     ListWorkers: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.ListWorkersRequest, _coordinator_pb2.ListWorkersResponse]  # type: ignore[assignment]
     """The connected workers and what they provide, by name. Caller roles: owner, operator."""
     CheckClassification: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.CheckClassificationRequest, _coordinator_pb2.CheckClassificationResponse]  # type: ignore[assignment]
-    """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Caller role: owner."""
+    """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Fails with UNSEAL
+    if no quorum opens the header. Caller role: owner.
+    """
     GetEvidence: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetEvidenceRequest, _coordinator_pb2.GetEvidenceResponse]  # type: ignore[assignment]
     """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator."""
 
@@ -93,7 +97,9 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         request: _coordinator_pb2.CheckClassificationRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.CheckClassificationResponse, _abc.Awaitable[_coordinator_pb2.CheckClassificationResponse]]:
-        """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Caller role: owner."""
+        """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Fails with UNSEAL
+        if no quorum opens the header. Caller role: owner.
+        """
 
     @_abc_1.abstractmethod
     def GetEvidence(

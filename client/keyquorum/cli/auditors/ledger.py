@@ -51,7 +51,7 @@ def checkpoint(
     Verifies the log's two signatures and the custodians' cosignatures. Reads none of the log's entries (leaves).
     """
     from keyquorum.cluster.ledger.verification import latest_checkpoint
-    from keyquorum_runtime.disk.atomic import replace_file
+    from keyquorum_runtime.disk.outputs import replace_output
 
     auditor.follow_roster(log, profile, roster)
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
@@ -63,7 +63,7 @@ def checkpoint(
 
     latest, decision = auditor.read_log(who, log, ca, read)
     if out is not None:
-        replace_file(out, latest.signed.encode())
+        replace_output(out, latest.signed.encode())
     if as_json:
         output.emit({**auditor.checkpoint_facts(latest), **auditor.decision_facts(decision, now)})
     else:
@@ -114,8 +114,8 @@ def verify(
     from keyquorum.cluster.ledger.saved_checkpoints import open_saved
     from keyquorum.cluster.ledger.verification import CONTINUED, verify_log
     from keyquorum_core.ledger.notes import MAX_NOTE
-    from keyquorum_runtime.disk.atomic import replace_file
     from keyquorum_runtime.disk.files import read_bytes
+    from keyquorum_runtime.disk.outputs import replace_output
 
     now = int(time.time())
     moment = now if at is None else auditor.moment(at, now, "--at")
@@ -150,7 +150,7 @@ def verify(
     if done.continued and saved is None:
         output.note(CONTINUED)
     if save is not None:
-        replace_file(save, done.latest.signed.encode())
+        replace_output(save, done.latest.signed.encode())
     seconds = time.monotonic() - started
     if as_json:
         decided = auditor.decision_facts(decision, moment)

@@ -299,6 +299,11 @@ def show_bulletin(made: Bulletin, signed: list[str] | None, as_json: bool, *, bo
         found = Transfer.read(made)
         output.line(f"This is {found.words()}.")
         output.table("", ("", ""), (("retires", found.identity.fingerprint), ("heir", found.heir_fingerprint or "-")))
+        if found.heir and found.by_operators:
+            output.note(
+                f"WARNING: afterwards, no one can open what {found.owner} has under keys that are not recoverable."
+                " Its delegations end too."
+            )
     elif body:
         _show_body(made)
 

@@ -26,6 +26,7 @@ __all__ = [
     "show",
     "show_roster",
     "show_unfinished",
+    "warn_of_lost_holders",
     "warn_of_older_nodes",
 ]
 
@@ -178,6 +179,19 @@ def ask_for_signatures(envelope: bytes, file: Path, before: Roster | None) -> No
     if missing := missing_signatures(envelope, before):
         output.note(f"This roster is not valid yet: it needs {', and '.join(missing)}.")
         output.note(f"The next operator runs: keyquorum sign {file} --operator-key KEY")
+
+
+def warn_of_lost_holders(before: Roster, after: Roster) -> None:
+    """Warns if the custodians that stay are no quorum for the existing epochs."""
+    staying = {custodian.id for custodian in before.custodians} & {custodian.id for custodian in after.custodians}
+    if not before.quorum_of().is_qualified(staying):
+        output.note(
+            f"WARNING: of the present custodians, only {', '.join(sorted(staying)) or 'none'} would stay. That is no"
+            " quorum, so NO EXISTING DATA would open. Add the new custodians first, let the owners rewrap, and only"
+            " then remove the old ones."
+        )
+    elif len(staying) < len(before.custodians):
+        output.note("Data under an epoch of earlier custodians may need those that leave. See `cluster status` first.")
 
 
 def warn_of_older_nodes(before: Roster, after: Roster, profile: Path | None) -> None:

@@ -14,6 +14,7 @@ from keyquorum.cli.operators.roster import (
     further_operators,
     show_roster,
     show_unfinished,
+    warn_of_lost_holders,
     warn_of_older_nodes,
 )
 from keyquorum.cli.ui import output
@@ -87,8 +88,9 @@ def change(
     is valid when enough operators of both the old and the new version have signed it. The others add their signatures
     with `keyquorum sign FILE`.
 
-    Existing keys still work afterwards. If a card replaced a custodian, run `keyquorum key repair --replace` and then
-    `keyquorum key rotate`. If you changed the committee or the quorum rule, run `keyquorum key rotate --fresh`.
+    An existing epoch works as long as a quorum of its custodians stays. If a card replaced a custodian, run
+    `keyquorum key repair --replace` and then `keyquorum key rotate`. If you changed the committee or the quorum rule,
+    run `keyquorum key rotate --fresh`.
     """
     from keyquorum.admin.operators.roster_review import check_current
     from keyquorum.admin.operators.rosters import change_roster, parse_witness, rule_of
@@ -166,6 +168,7 @@ def change(
         addresses=addresses,
         signers=[each.identity for each in signers],
     )
+    warn_of_lost_holders(known, made.roster)
     write_new(out, made.envelope, private=False)
     show_unfinished(made.envelope, out, known, as_json)
     warn_of_older_nodes(known, made.roster, profile)

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from keyquorum.cli.operators.bulletin import KeysOption, OutOption, show_bulletin, show_order
-from keyquorum.cli.operators.roster import ask_for_signatures, show_roster, show_unfinished
+from keyquorum.cli.operators.roster import ask_for_signatures, show_roster, show_unfinished, warn_of_lost_holders
 from keyquorum.cli.ui import output
 
 __all__ = ["cosign", "sign_file"]
@@ -94,7 +94,9 @@ def _show(envelope: bytes, keys: list[Path]) -> None:
         output.line("All that you would sign")
         for each in changes(None, roster):
             output.detail(each)
-        if before is None and roster.previous:
+        if before is not None:
+            warn_of_lost_holders(before, roster)
+        elif roster.previous:
             output.note(
                 f"WARNING: the changes are not shown, because you have no version {roster.version - 1} that this roster"
                 " follows. Put your own copy beside your key file, as roster.json. Do not take it from the sender."

@@ -79,17 +79,24 @@ def transfer(
     then stop working for good.
 
     With --owner, the operators' threshold does it for an owner that is gone. The heir can then open only what is under
-    keys that were made with --recoverable.
+    keys that were made with --recoverable. The command names the others, whose data no one can open afterwards.
     """
     _require_owner(owner, old_identity or operator_key or out)
-    if not yes and out is None:
-        _confirm(f"Hand everything of {owner or 'yours'} to {to}?")
+    asks = not yes and out is None
+    if asks:
+        _require_terminal()
+    if owner is None:
+        output.note("The results of your jobs are not passed on, and no one can fetch them afterwards. Save them now.")
+    if asks and owner is None:
+        _confirm(f"Hand everything of yours to {to}?")
     with output.client_of(profile, passphrase_file) as client:
         if owner is None:
             _show(client.transfer(to, identity=identity), as_json)
             return
         keys = operator_key or ()
         order = client.order_transfer(owner, to, identity=identity, old_identity=old_identity, operator_keys=keys)
+        if asks:  # only now, because signing has named what will be lost
+            _confirm(f"Hand everything of {owner} to {to}?")
         _deliver(client, order, 1 + len(keys), out, as_json)
 
 
@@ -165,11 +172,15 @@ def send(
 
 
 def _confirm(question: str) -> None:
+    _require_terminal()
+    typer.confirm(question, abort=True, err=True)
+
+
+def _require_terminal() -> None:
     if not sys.stdin.isatty():
         raise RefusedError(
             Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
         )
-    typer.confirm(question, abort=True, err=True)
 
 
 def _require_owner(owner: str | None, others: object) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -10,6 +11,7 @@ import typer
 
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.durations import duration
+from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
     from keyquorum.sync import Client
@@ -59,6 +61,7 @@ def deregister(
     ] = False,
     key: _Key = "",
     epoch: _Epoch = 0,
+    yes: Annotated[bool, typer.Option("--yes", help="With --all: do not ask in a terminal.")] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -72,6 +75,8 @@ def deregister(
     grouped = {(key, epoch): []} if everything else _named(files, digest, key, epoch)
     with output.client_of(profile, passphrase_file) as client:
         counts = _add_files(client, files, grouped, ending=True)
+        for where in grouped:
+            _warn_of_erasure(client, *where, everything=everything, asks=everything and not yes and sys.stdin.isatty())
         for where, ids in grouped.items():
             client.data_deregister(*where, None if everything else ids)
     _show("deregistered", grouped, counts, as_json)
@@ -98,6 +103,22 @@ def postpone(
     else:
         said = f"is kept at least until {output.when(until)}" if until else "is no longer postponed by you"
         output.line(f"Key {key} epoch {epoch} {said}.")
+
+
+def _warn_of_erasure(client: Client, key: str, epoch: int, *, everything: bool, asks: bool) -> None:
+    """Says when a retired epoch can be erased once it is not needed. With ``asks``, the user must agree."""
+    try:
+        record = client.key(key, epoch)
+    except KeyquorumError:  # the notice reports a bad argument, or a cluster that is away
+        return
+    if record.state != "retired":
+        return
+    due = record.retired_at + record.policy.retain_seconds
+    when = "at once" if due <= time.time() else f"from {output.when(due)} on"
+    lost = "your files, stored data sets and services under it" if everything else "all copies of these files under it"
+    output.note(f"warning: key {key} epoch {epoch} can then be erased {when}. That loses {lost}.")
+    if asks:
+        typer.confirm("Deregister them?", abort=True, err=True)
 
 
 def _named(

@@ -88,6 +88,7 @@ def remove(
             raise RefusedError(
                 Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
             )
+        output.note("Without a sealed file of your own, the data is lost. Keep that file's epoch with `data register`.")
         typer.confirm(f"Delete {name} from the store?", abort=True, err=True)
     with output.client_of(profile, passphrase_file) as client:
         found = client.data_remove(name, force=force, end_grants=force)

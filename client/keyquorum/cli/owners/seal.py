@@ -45,11 +45,11 @@ def export(
 
     Data producers need only this file. Tell them its fingerprint in another way, such as by telephone.
     """
-    from keyquorum_runtime.disk.atomic import replace_file
+    from keyquorum_runtime.disk.outputs import replace_output
 
     with output.client_of(profile, None) as client:
         found = client.key_export(key)
-    replace_file(out, found.encoded)
+    replace_output(out, found.encoded)
     if as_json:
         members = ("key_id", "epoch", "not_after", "fingerprint", "operators", "signers", "confirmed")
         output.emit({each: getattr(found, each) for each in members} | {"output": str(out)})

@@ -10,13 +10,15 @@ from keyquorum_core.attestation.roles import WORKER
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import within
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MAX_DATA_SETS
 from keyquorum_core.policy.advice import known_classifications
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_core.policy.foresight import require_possible
 from keyquorum_core.release.key_request import open_owned, peek_request
+from keyquorum_custodian.keys.from_token import TokenNeeded
+from keyquorum_custodian.keys.sealing_keys import open_parts
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Work
 from keyquorum_custodian.outlook.stored import read_stored
@@ -64,6 +66,18 @@ class AdviceService(rpc.PolicyAdviceServicer):
         engine, _ = self._node.policy.in_force()
         names = known_classifications(engine.policies)
         return pb.ListClassificationsResponse(names=sorted(names or ()), unlimited=names is None)
+
+    async def TryHeader(self, request: pb.TryHeaderRequest, context: _Context) -> pb.TryHeaderResponse:
+        header = await self._work(DataSetHeader.open, request.header)
+        try:
+            epoch = self._node.epochs.active(header.key_id, header.epoch)
+            try:
+                open_parts(epoch, header, {})
+            except TokenNeeded as needed:
+                open_parts(epoch, header, {needed.context: await needed.compute()})
+        except (RefusedError, StateError) as error:
+            return pb.TryHeaderResponse(foreign=error.reason is Reason.UNSEAL)
+        return pb.TryHeaderResponse()
 
     async def ShowSubjects(self, request: ShowSubjectsRequest, context: _Context) -> ShowSubjectsResponse:
         within(len(request.documents), "number of subjects", 0, _MAX_SHOWN)
