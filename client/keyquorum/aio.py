@@ -14,9 +14,11 @@ from __future__ import annotations
 
 import logging
 import os
+import threading
 import time
 from collections.abc import Callable
 from functools import cached_property
+from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 from weakref import WeakSet
@@ -34,6 +36,9 @@ if TYPE_CHECKING:
     from keyquorum.data.small.cipher import AsyncCipher, Room
 
 __all__ = ["AsyncClient", "connect"]
+
+_BOARD_SECONDS = 2.0
+_asking_board = threading.Lock()
 
 
 class AsyncClient(AsyncMethods):
@@ -109,18 +114,41 @@ class AsyncClient(AsyncMethods):
 
 
 def present_profile(given: str | os.PathLike[str] | Profile | None) -> Profile:
-    """Loads a profile. One that has joined first gets the newest roster, if the board answers."""
+    """Loads a profile. One that has joined first gets the newest roster, if the board answers. It asks the board again
+    if too few of the custodians that it knows are left."""
     if isinstance(given, Profile):
-        return given
-    path = find_profile(given)
-    if os.path.isfile(path) and has_joined(path):
-        from keyquorum.admin.inbox.joining import catch_up
+        profile = given
+    else:
+        path = find_profile(given)
+        if os.path.isfile(path) and has_joined(path):
+            _ask_board(path)
+        profile = load_profile(path)
+    if profile.path is not None and not profile.roster_sources and has_joined(profile.path):
+        profile.roster_sources.append(_Board(profile.path))
+    return profile
 
-        try:
-            catch_up(path)
-        except KeyquorumError as error:
-            logging.getLogger("keyquorum").warning("could not look for a newer roster: %s", error.message)
-    return load_profile(path)
+
+def _ask_board(path: Path) -> None:
+    from keyquorum.admin.inbox.joining import catch_up
+
+    try:
+        catch_up(path)
+    except KeyquorumError as error:
+        logging.getLogger("keyquorum").warning("could not look for a newer roster: %s", error.message)
+
+
+class _Board:
+    """Asks the board for a newer roster. Calls that come together share one question."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._asked_at = -_BOARD_SECONDS
+
+    def __call__(self) -> None:
+        with _asking_board:
+            if time.monotonic() - self._asked_at >= _BOARD_SECONDS:
+                _ask_board(self._path)
+                self._asked_at = time.monotonic()
 
 
 def connect(

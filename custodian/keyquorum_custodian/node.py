@@ -258,6 +258,7 @@ class Node:
     def ledger_warnings(self) -> list[str]:
         """Warnings about waiting changes, erasures, rosters, new ledgers and an older disk. Operators see them."""
         found = self.waiting.warnings() + self.consents.warnings() + self.witness.warnings()
+        found += self.restoration.warnings()
         found += self.reader.rivals.warnings() or self.rosters.warnings(self.current_until)
         return found + (self.decisions.warnings() if self.decisions else [])
 

@@ -15,7 +15,7 @@ from keyquorum.prepare.pipeline import parse_pipeline
 from keyquorum_admission.manifests import read_manifests
 from keyquorum_admission.review import Seat
 from keyquorum_core.backup.file import BackupOpening, BackupStatement
-from keyquorum_core.backup.records import read_records
+from keyquorum_core.backup.records import read_records, unpack_leaves
 from keyquorum_core.backup.testimony import TESTIMONY_TYPE_2, Testimony
 from keyquorum_core.ceremony.make import Commitments, EpochCertificate, PartsHeader
 from keyquorum_core.ceremony.parts import CeremonyKey
@@ -335,6 +335,7 @@ DOCUMENTS: Sequence[Target] = (
     one_of("telemetry", [Batch.parse, Record.parse], telemetry),
     Target("drill-report", DrillReport.parse, drill_reports, 1 << 14),
     one_of("backup", [BackupOpening.parse, BackupStatement.parse, Testimony.parse, second_testimony], backups),
+    Target("backup-leaves", unpack_leaves, lambda: [b"\0\0\0\1a\0\0\0\2bc"]),
     Target("backup-body", lambda data: list(read_records(io.BytesIO(data))), backup_bodies, examples=100),
     Target("testimony", Testimony.parse, lambda: [TESTIMONY.payload()], examples=100),
 )  # fmt: skip

@@ -5,6 +5,7 @@ import re
 import shlex
 import shutil
 import sqlite3
+from collections import Counter
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -32,6 +33,7 @@ class Cluster:
         self.machines = {name: Machine(name) for name in (*self.nodes, OPERATOR, *OWNERS)}
         self.processes = []
         self._running = {}
+        self._approvals = Counter()
 
     # -- processes
 
@@ -163,6 +165,7 @@ class Cluster:
                 listed = self.run(name, f"keyquorum-custodian approve --dir {name}")
                 for request in re.findall(r"(?m)^[0-9a-f]{32}", listed):
                     self.run(name, f"keyquorum-custodian approve {request} --yes --dir {name}")
+                    self._approvals[name] += 1
             except CommandError:
                 continue  # it is restarting, and the admin looks again later
 
@@ -193,7 +196,8 @@ class Cluster:
         shutil.rmtree(custodian)
 
     def bring_back(self, custodians):
-        """Restores those that have a backup, and replaces the others."""
+        """Restores those that have a backup, and replaces the others. Returns how often each admin has approved."""
+        self._approvals.clear()
         words = re.findall(r"(?m)^  ((?:[a-z]+ ){15}[a-z]+)$", self.run(OPERATOR, f"keyquorum sign {AS_OPERATOR}"))[-1]
         for name in custodians:
             if Path(f"{name}.backup").exists():
@@ -202,6 +206,7 @@ class Cluster:
         joining = {name: self._join(name, words) for name in custodians}
         self.declare(custodians={name: _words_of(name) for name in self.custodians})
         self.apply(joining)
+        return dict(self._approvals)
 
     def forget_time(self, custodian):
         self.kill(custodian)

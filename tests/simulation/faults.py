@@ -7,7 +7,7 @@ from tests.simulation import network
 from tests.simulation.kernel import clock
 from tests.simulation.lies import LIES
 from tests.simulation.model import DataSet, Grant, Invariant, Job, Key, Secret, Service, Thing, ViolationError
-from tests.simulation.operations import LATER
+from tests.simulation.operations import LATER, revoke_grant, rotate
 from tests.simulation.stories import COORDINATOR, OPERATOR, OWNERS, step
 
 _CLOCK_ERRORS = {"+8h": 8 * 3600, "+1m": 60, "-1m": -60, "-8h": -8 * 3600}
@@ -98,6 +98,10 @@ def restore_coordinator(history, age):
         return
     number = max(len(history.backed_up_at) - 1 - int(age), 0)
     heal(history)  # an old backup is safe only if the custodians answer
+    _restore_coordinator(history, number)
+
+
+def _restore_coordinator(history, number):
     _harm(history, "restored", COORDINATOR)
     history.cluster.restore_coordinator(number)
     for thing in history.model.all(Thing):
@@ -106,7 +110,11 @@ def restore_coordinator(history, age):
 
 @step("losses", 0.4)
 def back_up_custodians(history):
-    for name in filter(history.cluster.is_running, history.cluster.custodians):
+    _back_up(history, history.cluster.custodians)
+
+
+def _back_up(history, custodians):
+    for name in filter(history.cluster.is_running, custodians):
         if history.procedure(partial(history.cluster.back_up_custodian, name)).ok:
             history.backups[name] = None if history.faults else _epochs(history)
 
@@ -121,13 +129,30 @@ def lose(history, custodian):
     _destroy(history, [custodian])
 
 
-@step("losses", 0.1)
-def lose_quorum(history):
-    """Does nothing unless their backups have every epoch."""
+@step("losses", 0.15, count=("2", "3", "4", "5"))
+def lose_several(history, count):
+    """Their backups can be of any age, but each has every epoch."""
     heal(history)
-    lost = history.cluster.custodians[: history.cluster.quorum]
-    if all(history.backups.get(name) == _epochs(history) for name in lost):
-        _destroy(history, lost)
+    lost = history.cluster.custodians[: int(count)]
+    _back_up(history, [name for name in lost if history.backups.get(name) != _epochs(history)])
+    _destroy(history, lost)
+
+
+@step("losses", 0.05)
+def lose_everything(history):
+    """The coordinator's backup is older than the custodians', and all of them lack the last revocations."""
+    model = history.model
+    heal(history)
+    clock.run(5)  # running jobs end
+    back_up_coordinator(history)
+    rotate(history, model.things["k0"])
+    _back_up(history, history.cluster.custodians)
+    for grant in model.all(Grant)[:1]:
+        revoke_grant(history, grant)
+    history.shares.forget_leaves()
+    _destroy(history, history.cluster.custodians)
+    _restore_coordinator(history, len(history.backed_up_at) - 1)
+    model.lose_history()
 
 
 def _destroy(history, custodians):
@@ -156,6 +181,8 @@ def heal(history):
         outcome = history.procedure(partial(cluster.bring_back, lost))
         if not outcome.ok:
             raise ViolationError(Invariant.RECOVERS, f"{', '.join(lost)} did not come back: {outcome.error}")
+        if again := [name for name, count in outcome.value.items() if count > 1]:
+            raise ViolationError(Invariant.RECOVERS, f"the admins of {', '.join(again)} had to approve too often")
         history.backups = dict.fromkeys(history.backups)  # the keys have new epochs
     _wait_until_serving(history)
     history.wait_for_header_copies()

@@ -63,7 +63,6 @@ class History:
         self.counts = Counter()
         self.known_failures = {}
         self._sessions = {}
-        self.last_client = None
         self._step = ""
         network.taps += [self.liar.record, self.shares.record]
         network.impostors.append(self.liar.impostor)
@@ -77,7 +76,6 @@ class History:
         if any(argument is None for argument in arguments):
             return
         self._step = name
-        self.last_client = None
         self.counts["steps"] += 1
         self.lines.append(f"{clock.now:7.1f} s  {step}")
         try:
@@ -115,7 +113,6 @@ class History:
         os.environ["KEYQUORUM_FOR"] = team
         outcome = self.run(session.process, connected, meanwhile)
         del os.environ["KEYQUORUM_FOR"]
-        self.last_client = session.client
         return outcome
 
     def wait_for_header_copies(self):

@@ -4,10 +4,8 @@ An entry excuses only the violations that follow from its cause.
 """
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import NamedTuple
 
-from keyquorum_core.operators.roster import peek_roster
 from tests.simulation.model import Invariant
 from tests.simulation.stories import COORDINATOR
 
@@ -30,21 +28,8 @@ def _cancelled_job_runs(violation, history):
     return "for the cancelled job" in str(violation) and _is_rolled_back(violation)
 
 
-def _deadlock(violation, history):
-    lost = sum(fault == "lost" for fault, _ in history.faults)
-    return violation.invariant is Invariant.RECOVERS and len(history.cluster.custodians) - lost < history.cluster.quorum
-
-
 def _clock_was_ahead(violation, history):
     return "the clock was set back" in str(violation) and ("clock ahead", COORDINATOR) in history.all_faults
-
-
-def _idle_client(violation, history):
-    if violation.invariant in (Invariant.RIGHT, Invariant.REVOKED) or history.last_client is None:
-        return False
-    rosters = history.last_client.profile.roster, peek_roster(Path(COORDINATOR, "roster.json").read_bytes())
-    pinned, present = ({custodian.identity for custodian in roster.custodians} for roster in rosters)
-    return len(pinned & present) < history.cluster.quorum
 
 
 FAILURES = {
@@ -52,11 +37,9 @@ FAILURES = {
     "cancelled-job-runs": Known(
         "2-of-3; submit alice k0 later j1; back_up_coordinator; cancel j1; restore_coordinator 0", _cancelled_job_runs
     ),
-    "deadlock": Known("2-of-3; back_up_custodians; lose_quorum", _deadlock, ends_story=True),
     "coordinator-clock": Known(
         "2-of-3; set_clock coordinator +8h; submit alice k0 now j1", _clock_was_ahead, ends_story=True
     ),
-    "idle-client": Known("2-of-3; decrypt alice s0; lose ch-1; lose de-1", _idle_client, ends_story=True),
 }
 
 

@@ -112,6 +112,15 @@ class Model:
     def grants(self, data, grantee=None):
         return [grant for grant in self.all(Grant) if grant.data is data and grantee in (None, grant.grantee)]
 
+    def lose_history(self):
+        """Their revocations could be lost, so all earlier rights of others end."""
+        for grant in self.all(Grant):
+            grant.holds = NO
+        for service in self.all(Service):
+            service.is_revoked = YES
+        for team in self.teams.values():
+            team.update(dict.fromkeys(team, NO))
+
     def stands(self, person):
         """Whether the person's identity is neither revoked nor retired."""
         return min(-self.revoked.get(person, NO), -self.transfers.get(person, ("", NO))[1])

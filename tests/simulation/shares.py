@@ -55,6 +55,11 @@ class Shares:
     def _report(self, *details):
         self.violations.append(ViolationError(*details))
 
+    def forget_leaves(self):
+        """The ledger is about to lose some."""
+        self.compare_with_ledger()
+        self._leaves.clear()
+
     def compare_with_ledger(self):
         ledger = _stored_leaves()
         if missing := [index for index, leaf in self._leaves.items() if ledger.get(index) != leaf]:

@@ -42,6 +42,37 @@ def test_every_operation_works_in_an_upgraded_cluster(simulate):
     assert "known failure" not in audit
 
 
+def test_custodians_return_with_the_coordinator_and_rights_are_signed_again(simulate):
+    story = (
+        "2-of-3; grant d0 bob g1; grant d0 carol g2; add_member alice carol; lose_everything; heal; pull bob d0;"
+        "pull carol d0; decrypt carol s0; grant d0 bob g3; add_member alice carol; revoke_service v0"
+    )
+    told, _, audit = simulate("--story", story).partition("The story has ended")
+    assert len(re.findall(r"-> REVOKED: .*missing history", told)) == 3, told
+    assert all(f"{line} -> ok" in audit for line in ("pull alice d0", "pull bob d0", "decrypt carol s0")), audit
+
+
+@pytest.mark.parametrize(
+    "losses",
+    [
+        "2-of-3; back_up_custodians; grant d0 bob g1; lose_several 2",
+        *(
+            pytest.param(story, marks=pytest.mark.soak)
+            for story in (
+                "2-of-3; lose ch-1; lose de-1",
+                "2-of-3; back_up_custodians; grant d0 bob g1; lose_several 3",
+                "2-of-3-upgraded; grant d0 bob g1; lose_several 3",
+                "3-of-5; back_up_custodians; grant d0 bob g1; lose_several 4",
+            )
+        ),
+    ],
+)
+def test_running_clients_go_on_after_the_loss_of_a_quorum(simulate, losses):
+    kind, _, steps = losses.partition(";")
+    told = simulate("--story", f"{kind}; open_copy alice d0; decrypt alice s0; {steps}; heal; open_copy alice d0")
+    assert set(re.findall(r"-> (\S+)", told)) == {"ok"}, told
+
+
 def test_a_seed_repeats_every_message(simulate):
     story = "2-of-3; lose_messages de-1; crash_after coordinator 4; rotate k0; restart; push bob k0 d1"
     first, again, other = (re.findall(r"messages (\w{12})", simulate("--story", story, "--seed", n)) for n in "112")

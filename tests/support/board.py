@@ -161,7 +161,7 @@ class Scene:
         """The custodian after it has read the ledger, of which ``decided`` changes are decided. Default: all."""
         node = open_node(self.root / name, PASSPHRASE, **options)
         try:
-            ((read,),) = node.keystore.select("SELECT count(*) FROM changes")
+            read = node.changes.count_in(node.changes.log)
             entered = self.enter()
             with node.keystore.transaction():
                 for index, content in list(enumerate(entered))[read:]:

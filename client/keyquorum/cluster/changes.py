@@ -98,7 +98,10 @@ class Changes:
     def _file(self) -> Path:
         # Each log has its own history, because the operators can sign a roster that abandons a log.
         log = self._profile.roster.log_key
-        return self._profile.state_dir / f"history-{'' if log is None else log_name(log)[:16]}"
+        # So has a cluster that was restored from backups alone: its admins have vouched for what is left.
+        loss = self._profile.last_total_loss()
+        name = "" if log is None else log_name(log)[:16]
+        return self._profile.state_dir / (f"history-{name}-{loss[:16]}" if loss else f"history-{name}")
 
     async def ask(
         self, topics: Iterable[Topic] = (), changes: Iterable[str] = (), *, contents: bool = False, warns: bool = True
@@ -271,6 +274,10 @@ class Changes:
                 self._profile.fill_gap(list(to_verify(sent).contents.values()))
         answer = to_verify(claimed)
         statements = await self._verify(question, answer)
+        if self._profile.roster_sources and self._has_unknown_signers(statements, answer):
+            for source in self._profile.roster_sources:
+                await asyncio.to_thread(source)
+            statements = await self._verify(question, answer)
         if (present := statements.other_roster()) and present not in self._profile.earlier:
             await self._follow(present)
             statements = await self._verify(question, answer)
@@ -282,6 +289,11 @@ class Changes:
             if history != question.history and statements.agreed("the history", lambda each: each.knows_decided):
                 self._advance_history(question.history, history)
         return Reading(statements, dict(answer.contents), answer.subjects, answer.team)
+
+    def _has_unknown_signers(self, statements: Statements, answer: pb.StateResponse) -> bool:
+        """Whether so many custodians may have new keys that the others cannot lead to their roster."""
+        known = statements.valid.keys() | statements.under_any_roster.keys()
+        return not known.issuperset(answer.statements) and not self._profile.quorum.is_qualified(known)
 
     async def _verify(self, question: Question, answer: pb.StateResponse) -> Statements:
         envelopes, problems = dict(answer.statements), dict(answer.problems)

@@ -33,7 +33,7 @@ import hmac
 import os
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -43,6 +43,7 @@ from keyquorum.cluster.files.ended_epochs import EndedEpochs
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.files.profiles import find_profile
 from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.deciding import is_deciding
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
@@ -114,6 +115,8 @@ class Profile:
     """Tells whether that file has changed since."""
     verified: dict[bytes, EpochCertificate] = field(default_factory=dict, init=False, compare=False)
     """A cache of the certificates that were verified against these rosters, by the SHA-256 of their envelope."""
+    roster_sources: list[Callable[[], None]] = field(default_factory=list, init=False, compare=False)
+    """Each blocks while it tries to move the profile's file to a newer roster."""
     _ended: EndedEpochs = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -168,6 +171,17 @@ class Profile:
             # A copied profile can lack the rosters in between. A command would trust it all the same.
             if new.cluster == own.cluster and own.cluster_id in ("", new.cluster_id) and new.version > own.version:
                 self._pin(new, found.roster_envelope, {**found.earlier, own.digest: own})
+
+    def last_total_loss(self) -> str:
+        """The digest of the last roster that replaced so many keys that no one may remember a decision. Or empty."""
+        roster = self.roster
+        while (before := self.earlier.get(roster.previous)) is not None:
+            staying = {custodian.identity for custodian in roster.custodians}
+            gone = [custodian.id for custodian in before.custodians if custodian.identity not in staying]
+            if gone and is_deciding(before.quorum_of(), gone):
+                return roster.digest
+            roster = before
+        return ""
 
     def gap_after(self) -> int:
         """The version after which a copied profile has skipped rosters that the ledger has, or 0."""

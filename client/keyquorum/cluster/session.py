@@ -190,6 +190,12 @@ class Session:
         present = self.profile.roster
         return asked is present or real_epochs.same_committee(asked, present)
 
+    async def has_new_custodians(self, answers: Answers, asked: Roster, key_id: str) -> bool:
+        """Whether a request has failed because so many custodians have new keys. It can then be repeated."""
+        if answers.rejected:
+            await self.look_for_roster(key_id)
+        return not real_epochs.same_committee(asked, self.profile.roster)
+
     def require_same_custodians(self, asked: Roster) -> None:
         """Raise :class:`ChangedError` (``ROSTER``) if the profile now has other custodians or another rule."""
         present = self.profile.roster

@@ -123,19 +123,24 @@ async def derive(
         check_confirmed=check is not None and check == known,
         other_checks=other_checks,
     )
-    opened = await gather(
-        connection,
-        answers,
-        binding.job_id,
-        grace=session.grace if check is None else 0.0,  # a key that matches its check needs no more answers
-        progress=progress or silent,
-        total=len(answers.committee),
-        request=envelope,
-        checked=check is not None and check == known,
-    )
+    try:
+        opened = await gather(
+            connection,
+            answers,
+            binding.job_id,
+            grace=session.grace if check is None else 0.0,  # a key that matches its check needs no more answers
+            progress=progress or silent,
+            total=len(answers.committee),
+            request=envelope,
+            checked=check is not None and check == known,
+        )
+    except KeyquorumError:
+        if not await session.has_new_custodians(answers, roster, key):
+            raise
+        opened = None
     if session.has_earlier_rule(record):
         await require_not_erased(connection, session.profile, record)
-    if not await session.still_trusts(roster, key):
+    if opened is None or not await session.still_trusts(roster, key):
         return await derive(
             session,
             purpose,

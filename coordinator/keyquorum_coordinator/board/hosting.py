@@ -95,6 +95,10 @@ class _Delivery:
             newest = self._board.register.roster
             if newest is not None and newest.version > self._served and self._on_disk() == newest.version:
                 return  # another coordinator with the same folder has installed the next roster
+            # A change would wait until the ledger opens, which can need the next roster's restored custodians.
+            if server.fanout.roster.cluster_id and server.confirmation.problem is not None:
+                await self._step()
+                continue
             register = self._board.register
             # The ledger takes a change only after its predecessor, and after the roster whose operators signed it.
             in_step = register.roster is not None and register.roster.version == self._served

@@ -11,5 +11,4 @@
 - ``learning``: adds the epochs that the database lacks
 - ``lost_epochs``: finds the epochs that only the ledger still has
 - ``maintenance``: due rotations, repairs and erasures
-- ``rejoin``: carries messages for a restored custodian
 """

@@ -22,10 +22,10 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.learning import Learning
 from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch, Spared, nothing_spared
-from keyquorum_coordinator.ceremonies.rejoin import Vouching
 from keyquorum_coordinator.ceremonies.scheduled_plans import Certified, policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.notices import Notices
+from keyquorum_coordinator.ledger.restoring.rejoin import Vouching
 from keyquorum_coordinator.storage.database import Database, KeyRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan

@@ -370,7 +370,8 @@ class Ceremonies:
 
     def _open_plan(self, envelope: bytes) -> OrderedPlan:
         roster = self._fanout.roster
-        ordered = open_plan(envelope, roster.operator_identities(), roster.operator_threshold)
+        operators = roster.operator_identities()
+        ordered = open_plan(envelope, operators, roster.operator_threshold, by_ledger=bool(roster.cluster_id))
         quorum = self._fanout.quorum if ordered.plan.kind in MAKING else ordered.plan.quorum
         check_plan(ordered.plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=quorum)
         return ordered

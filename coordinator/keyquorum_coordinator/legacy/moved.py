@@ -5,6 +5,7 @@ from typing import Final
 __all__ = ["MODULES", "NAMES"]
 
 MODULES: Final = {
+    "keyquorum_coordinator.ceremonies.rejoin": "keyquorum_coordinator.ledger.restoring.rejoin",
     "keyquorum_coordinator.jobs.artifacts": "keyquorum_coordinator.jobs.stored.artifacts",
     "keyquorum_coordinator.jobs.causes": "keyquorum_coordinator.jobs.dispatching.causes",
     "keyquorum_coordinator.jobs.deadlines": "keyquorum_coordinator.jobs.stored.deadlines",

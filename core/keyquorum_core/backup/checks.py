@@ -14,17 +14,18 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.backup.file import TOKEN, BackedEpoch, BackupReader, BackupStatement, open_statement
-from keyquorum_core.backup.records import Record, split, unpack_seeds
+from keyquorum_core.backup.records import Record, split, unpack_leaves, unpack_seeds
 from keyquorum_core.ceremony.certified import open_certificate_of
 from keyquorum_core.ceremony.checks import check_seeds
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import State
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.encoding.strict_json import loads
+from keyquorum_core.encoding.strict_json import canonical, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import log_name, open_checkpoint
 from keyquorum_core.ledger.merkle import leaf_hash
+from keyquorum_core.ledger.tiles import MAX_ENTRY
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, open_roster, peek_roster
 
@@ -60,6 +61,8 @@ class BackupCheck:
         self._files: set[str] = set()
         self._open: tuple[Record, EpochCertificate] | None = None
         self._seeds: dict[int, bytes] = {}
+        self._changes = 0
+        self._awaited_content = ""
 
     def take(self, record: Record) -> None:
         """Checks the next record. Raises the error of the check that failed."""
@@ -105,6 +108,13 @@ class BackupCheck:
                     raise MalformedError(Reason.MALFORMED, "bad list of subjects in quarantine")
             case "release":
                 _same("leaf of a release", record.text("leaf_hash"), leaf_hash(record.data).hex())
+            case "change":
+                self._change(record)
+            case "content":
+                _same("content of a change", self._awaited_content, hashlib.sha256(record.data).hexdigest())
+                self._awaited_content = ""
+            case "leaves":
+                self._leaves(record)
             case _:
                 pass  # the constructor checked its form, and there is nothing to compare it with
 
@@ -117,6 +127,7 @@ class BackupCheck:
         ``DIGEST``, ``CEREMONY``.
         """
         self._close_epoch()
+        self._require_content()
         claimed = reader.statement
         roster = self._rosters.get(claimed.roster_digest)
         if roster is None:
@@ -162,6 +173,22 @@ class BackupCheck:
         _same("size of a checkpoint", record.number("size"), checkpoint.size)
         _same("root of a checkpoint", record.text("root"), checkpoint.root.hex())
         self._sizes[log] = checkpoint.size
+
+    def _change(self, record: Record) -> None:
+        self._require_content()
+        _same("position of a change", self._changes, record.number("position"))
+        self._changes += 1
+        self._awaited_content = canonical(record.data, "leaf of a change", MAX_ENTRY).hex("content_sha256", 32).hex()
+
+    def _require_content(self) -> None:
+        if self._awaited_content:
+            raise MalformedError(Reason.MALFORMED, "the backup has a change without its content")
+
+    def _leaves(self, record: Record) -> None:
+        """A coordinator verifies the leaves themselves, with those that it has."""
+        end = record.number("first") + len(unpack_leaves(record.data))
+        if end > self._sizes.get(record.text("log"), 0):
+            raise MalformedError(Reason.MALFORMED, "the backup has leaves that its checkpoint lacks")
 
     def _epoch(self, record: Record) -> None:
         where = f"key {record.text('key_id')} epoch {record.number('epoch')}"

@@ -1,14 +1,14 @@
 """The records in a backup's body. Each has a kind, members and data (docs/spec/backup.md).
 
 A record is ``u32be(length) ‖ members (RFC 8785 JSON) ‖ u32be(length) ‖ data``. Records are in the order of
-:data:`SHAPES`, except that ``seeds`` directly follow their ``epoch``. A reader accepts exactly the members of the kind,
-with their types.
+:data:`SHAPES`, except that ``seeds`` directly follow their ``epoch``, and a ``content`` its ``change``. A reader
+accepts exactly the members of the kind, with their types.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -24,9 +24,11 @@ __all__ = [
     "SHAPES",
     "Record",
     "join",
+    "pack_leaves",
     "pack_seeds",
     "read_records",
     "split",
+    "unpack_leaves",
     "unpack_seeds",
     "write_record",
 ]
@@ -111,6 +113,14 @@ SHAPES: Final[Mapping[str, Mapping[str, str]]] = {
         "released_at": _INT,
         "window": _INT,
     },
+    # no data
+    "loss": {"before": _INT},
+    # data: the leaf
+    "change": {"decided": _INT, "position": _INT},
+    # data: the content of the change before it
+    "content": {},
+    # data: leaves, each after its length
+    "leaves": {"first": _INT, "log": _HASH},
 }
 """The kinds of records in their order, and the members of each. A time is 0 if the event has not happened."""
 
@@ -118,6 +128,7 @@ SEEDS_EACH: Final = 2048
 """The maximum number of seeds in a record."""
 
 _ORDER: Final = {kind: number for number, kind in enumerate(SHAPES)}
+_FOLLOWS: Final = {"seeds": "epoch", "content": "change"}
 _HEX: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
 _MAX_MEMBERS: Final = 64 << 10
 _MAX_TEXT: Final = 4096
@@ -187,7 +198,7 @@ def read_records(source: Source) -> Iterator[Record]:
         kind = fields.text("record", max_length=32)
         size = int.from_bytes(_take(source, 4, 4), "big")
         record = Record(kind, fields.rest(), _take(source, size, _MAX_DATA))  # type: ignore[arg-type]  # it checks them
-        order = _ORDER["epoch"] if kind == "seeds" else _ORDER[kind]
+        order = _ORDER[_FOLLOWS.get(kind, kind)]
         if order < last:
             raise MalformedError(Reason.MALFORMED, f"a backup's records are out of order: {kind}")
         last = order
@@ -224,6 +235,24 @@ def split(data: bytes) -> tuple[bytes, bytes]:
     if len(data) < 4 + size:
         raise MalformedError(Reason.MALFORMED, "a record of the backup ends inside its first part")
     return data[4 : 4 + size], data[4 + size :]
+
+
+def pack_leaves(leaves: Iterable[bytes]) -> bytes:
+    """u32be(length) ‖ leaf, for each leaf."""
+    return b"".join(join(leaf, b"") for leaf in leaves)
+
+
+def unpack_leaves(data: bytes) -> list[bytes]:
+    """Inverse of :func:`pack_leaves`. Raises :class:`MalformedError`."""
+    leaves = []
+    end = 0
+    while end < len(data):
+        start = end + 4
+        end = start + int.from_bytes(data[end:start], "big")
+        if end > len(data):
+            raise MalformedError(Reason.MALFORMED, "a record of the backup ends inside a leaf")
+        leaves.append(data[start:end])
+    return leaves
 
 
 def pack_seeds(seeds: Mapping[int, bytes]) -> bytes:

@@ -82,11 +82,13 @@ def judge(
     known: Known,
     without: Collection[str] | None = None,
     doubted: Collection[str] = (),
+    restored_too: Collection[str] = (),
 ) -> Proof:
     """Evaluates testimonies for a restored custodian that knows ``known``. This function changes nothing.
 
     ``without`` has the custodians without whose testimony the operator approved the return, or is None without an
     approval. ``doubted`` has those whose objections have had time to be proven. If they still object, they are missing.
+    The testimonies of ``restored_too`` count although their authors were restored, because the admin vouches for them.
 
     Raises :class:`MalformedError`; ``SIGNATURE…``; ``UNKNOWN_CUSTODIAN`` for an author who is not in the roster;
     :class:`UnprovenError`; :class:`RefusedError` (``RESTORED``) for a testimony to another question, or one that
@@ -99,7 +101,7 @@ def judge(
     quorum = roster.quorum_of()
     numbers, objections = _numbers(given, known, quorum)
     objections |= _objections(given, known)
-    missing = _missing(given, subject, roster)
+    missing = _missing(given, subject, roster, restored_too)
     # Liars could object for ever. But one of a quorum is honest.
     if not quorum.is_qualified(objections.keys()):
         for name in sorted(objections.keys() & set(doubted)):
@@ -152,7 +154,9 @@ def _open(envelopes: Sequence[bytes], subject: str, nonce: bytes, now: int, rost
     return given
 
 
-def _missing(given: Mapping[str, Testimony], subject: str, roster: Roster) -> dict[str, str]:
+def _missing(
+    given: Mapping[str, Testimony], subject: str, roster: Roster, restored_too: Collection[str]
+) -> dict[str, str]:
     """The other custodians whose testimony is missing or does not count, with the reason. What they know is still
     used."""
     missing = {}
@@ -162,7 +166,7 @@ def _missing(given: Mapping[str, Testimony], subject: str, roster: Roster) -> di
             continue
         if testimony is None:
             missing[custodian.id] = "did not testify"
-        elif testimony.restored:
+        elif testimony.restored and custodian.id not in restored_too:
             missing[custodian.id] = "was itself restored from a backup, and does not have enough testimonies yet"
         elif testimony.known.signed is None:
             missing[custodian.id] = "answered like an older release: upgrade it and the coordinator"

@@ -221,12 +221,16 @@ class OrderedPlan:
     signers: tuple[str, ...]
 
 
-def open_plan(envelope: bytes, operators: Mapping[str, PublicIdentity], threshold: int) -> OrderedPlan:
+def open_plan(
+    envelope: bytes, operators: Mapping[str, PublicIdentity], threshold: int, *, by_ledger: bool = False
+) -> OrderedPlan:
     """Verifies the signatures on a plan.
 
-    *destroy* and *replace* need ``threshold`` operators of the roster, other kinds one operator. A plan ordered by
-    policy has no signature, and callers must use :func:`check_order`. Raises :class:`MalformedError` and
-    :class:`RefusedError` (``SIGNATURE…``, ``QUORUM_RULE``).
+    *destroy* and *replace* need ``threshold`` operators of the roster, other kinds one operator. ``by_ledger``
+    says that the ledger decides on rosters. Then one operator is enough for *replace*, because seeds go only to the
+    keys in a decided roster, which the threshold has signed. A plan ordered by policy has no signature, and callers
+    must use :func:`check_order`. Raises :class:`MalformedError` and :class:`RefusedError` (``SIGNATURE…``,
+    ``QUORUM_RULE``).
     """
     plan = CeremonyPlan.parse(peek_payload(envelope, PLAN_TYPE, "ceremony plan"))
     if plan.ordered_by is OrderedBy.POLICY:
@@ -240,7 +244,7 @@ def open_plan(envelope: bytes, operators: Mapping[str, PublicIdentity], threshol
                 actual="signatures, or another form of the plan",
             )
         return OrderedPlan(plan, payload, ())
-    needed = threshold if plan.kind in (Kind.DESTROY, Kind.REPLACE) else 1
+    needed = threshold if plan.kind is Kind.DESTROY or (plan.kind is Kind.REPLACE and not by_ledger) else 1
     payload, signers = open_multi(envelope, PLAN_TYPE, operators, needed, "ceremony plan")
     return OrderedPlan(plan, payload, signers)
 

@@ -1,8 +1,10 @@
 """Backups of a custodian, and the return of a custodian that was restored from one (docs/spec/backup.md).
 
 - ``create``: writes a backup while the custodian serves
+- ``history``: the ledger's changes and newest leaves in a backup
 - ``records``: which backups still contain which epochs' seeds
 - ``restore``: creates a new custodian's folder from a backup
 - ``rejoin``: proves to the others that the restored custodian serves nothing outdated
 - ``unproven``: asks the operator when too few others can testify
+- ``together``: asks the admin once when others were lost too
 """

@@ -1,7 +1,7 @@
 """Writes a backup of this custodian. The data is read in pieces, so that releases continue during the backup.
 
-Data that can change is read when the snapshot is taken. Seeds and releases are read afterwards, in pieces, because they
-are only added, or erased as a whole. Releases that are newer than the snapshot are left out.
+Data that can change is read when the snapshot is taken. Seeds, releases and the ledger are read afterwards, in pieces,
+because they are only added, or erased as a whole. What is newer than the snapshot is left out.
 
 Seeds leave the keystore only to be encrypted with the backup's own key. To open a backup, its recipient's key is
 enough: it needs no passphrase, token or officer of this custodian.
@@ -26,11 +26,13 @@ from keyquorum_core.encoding.streams import Sink
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import Roster, peek_roster
+from keyquorum_custodian.backup.history import History
 from keyquorum_custodian.backup.records import record_backup
 from keyquorum_custodian.config import CONFIG_NAME, REQUESTS, CustodianConfig
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.records import DESTROYED, EpochRow, plain
 from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.trust.bulletins import bases_name
 from keyquorum_custodian.trust.holders import RESTORED
@@ -63,11 +65,11 @@ REQUEST: Final = "request/"
 NOT_BACKED_UP: Final = frozenset({
     "secrets", "ceremony_keys", "parts", "ceremony_steps", "approvals", "appraisals", "signed_epochs", "backups",
     "ledger_vouchers", "closed_epochs", "operator_recoveries", "data_notices", "verified_epochs", "revoked_grants",
-    "ledger_reading", "grant_runs", "changes", "change_contents", "change_topics", "accepted_logs", "kept_changes",
+    "ledger_reading", "grant_runs", "change_topics", "accepted_logs", "kept_changes",
 })  # fmt: skip
 """Tables that are deliberately not in backups. The contents of ``signed_epochs`` follow from the records of ceremonies
-and epochs. A restored custodian refuses all earlier grants, and reads the ledger again. After the upgrade, it gets
-back only those ``data_notices`` that the ledger has."""
+and epochs. A restored custodian reads the ledger again. After the upgrade, it gets back
+only those ``data_notices`` that the ledger has."""
 
 _RELEASES: Final = 256  # releases to read at a time
 _MAX_FILE: Final = 16 << 20
@@ -116,6 +118,9 @@ class Snapshot:
         log = log_name(self.roster.log_key)
         sizes = {each.text("log"): each.number("size") for each in self._small if each.kind == "checkpoint"}
         self.ledger_size = sizes.get(log, 0)
+        self.history: History | None = None
+        if whole and self.roster.cluster_id:  # release 0.2 would refuse these records
+            self.history = History(Changes(keystore, log, self.roster.cluster_id), config.directory, self.ledger_size)
         self.backed: list[BackedEpoch] = []
         """The epochs that :meth:`records` has returned so far."""
 
@@ -145,6 +150,8 @@ class Snapshot:
             self.backed.append(BackedEpoch(row.key_id, row.epoch, row.state, _digest(row.certificate), given, held))
         yield from self._after
         yield from self._releases()
+        if self.history is not None:
+            yield from self.history.records()
 
     def _releases(self) -> Iterator[Record]:
         after = 0

@@ -14,7 +14,7 @@ import contextlib
 import dataclasses
 import hmac
 import secrets
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from keyquorum_core.backup.testimony import (
@@ -41,7 +41,8 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.bundle import POLICY_KIND
-from keyquorum_core.times import duration
+from keyquorum_core.times import duration, moment
+from keyquorum_custodian.backup.together import JointReturn, roster_of_loss
 from keyquorum_custodian.backup.unproven import approved_without, ask_without, withdraw_question
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.database import blob
@@ -49,6 +50,7 @@ from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.restore_state import Mark, RestoreState, write_mark
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.from_backup import lost_before, note_loss
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.bulletins import Bulletins, Source
@@ -59,6 +61,7 @@ __all__ = ["Restoration"]
 _QUESTIONS: Final = 8  # open at a time, because there can be several coordinators
 _PROOF_SECONDS: Final = 60  # for a coordinator to bring the roster, ledger or document that a testimony names
 _ACTIVE_AGAIN: Final = "RESTORED CUSTODIAN IS ACTIVE AGAIN: the other custodians testified, or the operator approved"
+_WARNING_SECONDS: Final = 30 * 86400
 _MAX_DOCUMENTS: Final = 64
 _MAX_HANDED: Final = 40 << 20  # bytes of documents in one answer
 
@@ -106,6 +109,20 @@ class Restoration:
         self._digests: dict[str, str] = {}
         self._refused = ""
         self._objected_at: dict[str, int] = {}
+        self._first_heard_at = 0
+        self._joint = self._joint_return()
+
+    def _joint_return(self) -> JointReturn | None:
+        """None unless other custodians have lost their keys together with this one."""
+        mark = self._restore_state.mark
+        before = roster_of_loss(self._keystore, self._roster, self._me) if mark and self._roster.cluster_id else None
+        if mark is None or before is None:
+            return None
+        joint = JointReturn(self._me, before, self._roster, self._keystore, self._approvals, self._witness)
+        if not joint.peers:
+            return None
+        self._approvals.postponed.add(mark.request_id)
+        return joint
 
     # -- as the restored custodian ---------------------------------------------------------------------------------
 
@@ -113,19 +130,21 @@ class Restoration:
         """A new nonce for the other custodians to answer, and the versions of the documents that this custodian has.
 
         Raises ``STATE`` if this custodian does not need any testimony, and ``APPROVAL`` until the operator has approved
-        the restore.
+        the restore. If others were lost too, the admin is asked only after the testimonies.
         """
         self._approved_mark()
         nonce = self._rng(NONCE_BYTES)
         self._questions[nonce] = int(self._clock())
         return nonce, {kind: version for kind, (version, _) in self._documents().items()}
 
-    def vouch(self, nonce: bytes, testimonies: Sequence[bytes], documents: Sequence[bytes] = ()) -> Proof:
+    def vouch(
+        self, nonce: bytes, testimonies: Sequence[bytes], documents: Sequence[bytes] = (), cosigned: bytes = b""
+    ) -> Proof:
         """Become active again, if the testimonies that answer ``nonce`` are enough under the quorum rule.
 
         First accepts the new ``documents`` that the operators signed. If too few custodians testified, asks the
         operator whether this custodian may return without the others. After such a return, the missing testimonies are
-        checked later with the same call.
+        checked later with the same call. ``cosigned`` is the coordinator's newest checkpoint that a quorum cosigned.
 
         Raises the errors of :meth:`challenge` and :func:`judge`, ``STALE`` if the nonce is unknown or too old, and
         ``STORAGE``.
@@ -145,7 +164,10 @@ class Restoration:
         if not (mark.proved_at and self._roster.cluster_id):  # check
             self._accept(documents)
         try:
-            proof = self._judge(mark, nonce, now, testimonies)
+            if self._joint is not None and not mark.proved_at:
+                proof = self._judge_jointly(self._joint, mark, nonce, now, testimonies, cosigned)
+            else:
+                proof = self._judge(mark, nonce, now, testimonies)
         except KeyquorumError as error:
             # A parser's error can quote unsigned bytes. The coordinator could advise this custodian's admin with them.
             self._refused = "a testimony cannot be read" if isinstance(error, MalformedError) else error.message
@@ -169,6 +191,16 @@ class Restoration:
             return error.message
         return self._refused or "waiting for a coordinator to bring the testimony of the other custodians"
 
+    def warnings(self) -> list[str]:
+        """What people must repeat after a return with missing history."""
+        before = self._changes.lost_before
+        if not before or self._clock() > before + _WARNING_SECONDS:
+            return []
+        return [
+            f"it was restored with missing history on {moment(before)}. Operators must sign their revocations again,"
+            " and owners their grants, services and delegations; see docs/guides/custodian/restore.md"
+        ]
+
     def _approved_mark(self) -> Mark:
         mark = self._restore_state.mark
         if mark is None or not (self._restore_state.restored or self._restore_state.unheard):
@@ -178,23 +210,51 @@ class Restoration:
                 expected="a custodian that was restored from a backup",
                 actual="an active custodian",
             )
-        self._approvals.require(mark.request_id, mark.statement)
+        request = self._keystore.approval(mark.request_id)
+        is_postponed = self._joint is not None and request is not None and not request.decision
+        if not mark.proved_at and not is_postponed:
+            self._approvals.require(mark.request_id, mark.statement)
         return mark
+
+    def _evaluate(self, nonce: bytes, now: int, testimonies: Sequence[bytes], without: Collection[str] | None) -> Proof:
+        return judge(
+            testimonies,
+            subject=self._me,
+            nonce=nonce,
+            now=now,
+            roster=self._roster,
+            known=self.known(),
+            without=without,
+            doubted=[name for name, at in self._objected_at.items() if now - at >= _PROOF_SECONDS],
+            restored_too=self._joint.peers if self._joint is not None else (),
+        )
+
+    def _judge_jointly(
+        self, joint: JointReturn, mark: Mark, nonce: bytes, now: int, testimonies: Sequence[bytes], cosigned: bytes
+    ) -> Proof:
+        """The admin is asked when nothing more is on its way, so that one approval is enough."""
+        self._first_heard_at = self._first_heard_at or now
+        proof = self._evaluate(nonce, now, testimonies, self._roster.quorum_of().ids)
+        missing: Mapping[str, str] = {}
+        if proof.missing:
+            try:
+                self._evaluate(nonce, now, testimonies, None)
+            except UnprovenError as error:
+                missing = error.missing
+        if missing and now - self._first_heard_at < _PROOF_SECONDS:
+            raise StateError(Reason.RESTORED, f"waiting for the testimony of {', '.join(missing)}")
+        said = [open_testimony(envelope, self._me, nonce, self._roster) for envelope in testimonies]
+        if joint.require_approval(mark, said, missing, proof.lacking, cosigned, now):
+            with self._keystore.transaction():
+                note_loss(self._keystore, mark.restored_at)
+            self._changes.lost_before = lost_before(self._keystore)
+        return proof
 
     def _judge(self, mark: Mark, nonce: bytes, now: int, testimonies: Sequence[bytes]) -> Proof:
         # A liar that has testified could now be silent, so that a late testimony never counts.
         without = self._roster.quorum_of().ids if mark.proved_at else approved_without(self._keystore, mark)
         try:
-            proof = judge(
-                testimonies,
-                subject=self._me,
-                nonce=nonce,
-                now=now,
-                roster=self._roster,
-                known=self.known(),
-                without=without,
-                doubted=[name for name, at in self._objected_at.items() if now - at >= _PROOF_SECONDS],
-            )
+            proof = self._evaluate(nonce, now, testimonies, without)
         except UnprovenError as error:
             if not mark.proved_at:
                 self._restore_state.change(ask_without(self._keystore, self._approvals, mark, error))
@@ -272,6 +332,7 @@ class Restoration:
                     epoch,
                 )
             withdraw_question(self._keystore)
+            self._approvals.forget(mark.request_id)
             write_mark(self._keystore, proved)
         for (key_id, epoch), retired_at in proof.retire.items():
             self._epochs.retire(key_id, epoch, retired_at)

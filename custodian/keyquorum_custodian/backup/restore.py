@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -41,6 +42,7 @@ from keyquorum_custodian.backup.create import (
     POLICY_SIGNERS,
     REQUEST,
 )
+from keyquorum_custodian.backup.history import restore_history
 from keyquorum_custodian.backup.records import keep_sequence
 from keyquorum_custodian.config import REQUESTS, CustodianConfig, parse_config
 from keyquorum_custodian.keystore.database import blob
@@ -115,8 +117,9 @@ def restore(
     def furnish(folder: Path, store: Keystore) -> None:
         _write_files(folder, config, files, head, operators_file)
         with store.transaction():
-            for record in (*head, *first, *records):
+            for record in chain(head, first, records):
                 _insert(store, record, now)
+                restore_history(store, folder, record)
             for name, data in files.items():
                 if name.startswith(BASES):
                     store.put_meta(bases_name(name.removeprefix(BASES)), data)
@@ -390,7 +393,7 @@ def _finish(store: Keystore, checked: Checked, now: int) -> None:
     time = max(statement.highest_time, statement.created_at)
     store.change("INSERT OR REPLACE INTO meta VALUES ('highest-time', ?)", time.to_bytes(8, "big"))
     request_id = _request_id(checked)
-    write_mark(store, Mark(statement.backup_id, statement.digest, request_id, now))
+    write_mark(store, Mark(statement.backup_id, statement.digest, request_id, now, backed_up_at=statement.created_at))
     approvals = Approvals(store, (), lambda: now)
     approvals.ask(
         request_id, RESTORE, statement.digest, "the operator who restored the backup", _difference(checked, now)
@@ -422,6 +425,8 @@ def _difference(checked: Checked, now: int) -> list[str]:
         + f", certificate {each.certificate}"
         for each in held
     ]
+    lines.append("+ the other custodians give it the epochs that the backup lacks")
+    lines.append("! approve only if the old machine is lost, or stopped for good")
     lines.append("! anyone with the old machine, or with a copy of this backup and its key, has the same seeds:")
     lines.append("! ask the operators to rotate these keys afterwards")
     return lines

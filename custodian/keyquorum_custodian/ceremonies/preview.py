@@ -14,6 +14,7 @@ from keyquorum_custodian.backup.records import still_contained
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.keystore.records import ApprovalRow
 from keyquorum_custodian.trust.data_notices import dependents
+from keyquorum_custodian.trust.replacements import gets_seeds
 from keyquorum_runtime.timestamps import moment
 
 __all__ = ["as_of_now", "asked_by", "difference"]
@@ -113,7 +114,7 @@ def _replaced(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
         then = seat.certificates.certified(seat.certificates.open_now(row.certificate), plan.target)
         lines = [f"- {_who(then)}"] if then is not None else []
     lines.append(f"+ {_who(seat.roster.custodian(plan.target))}")
-    return [*lines, "! the new custodian gets the old one's seeds of this epoch"]
+    return [*lines, gets_seeds(seat.roster, plan.target), "! this one approval covers all keys and epochs"]
 
 
 def _who(custodian: RosterCustodian) -> str:

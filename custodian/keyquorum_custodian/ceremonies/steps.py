@@ -34,6 +34,7 @@ from keyquorum_custodian.config import AUTOMATIC
 from keyquorum_custodian.keystore.records import CeremonyRow
 from keyquorum_custodian.offload import Work, at_once, on_the_spot
 from keyquorum_custodian.trust.approvals import Approvals, category
+from keyquorum_custodian.trust.replacements import gets_seeds
 
 __all__ = ["Ceremonies", "Proposed", "SealedPart", "Shared", "Steps"]
 
@@ -132,7 +133,10 @@ class Steps:
         self._seat.restore_state.require_proved()
         roster = self._seat.roster
         work = on_the_spot if len(envelope) <= SHORT_PLAN else self._seat.work
-        ordered = await work(open_plan, envelope, roster.operator_identities(), roster.operator_threshold)
+        operators = roster.operator_identities()
+        ordered = await work(
+            open_plan, envelope, operators, roster.operator_threshold, by_ledger=bool(roster.cluster_id)
+        )
         async with self._turn(ordered.plan.key_id):
             return await self._propose(ordered, certificate, rosters)
 
@@ -262,7 +266,13 @@ class Steps:
         kind = str(Kind.REPLACE) if is_for_newcomer else category(plan)
         if self._approvals.automatic(kind):
             return
-        if self._keystore.approval(plan.ceremony_id) is None:
+        asked = self._keystore.approval(plan.ceremony_id)
+        if kind == Kind.REPLACE and (asked is None or not asked.decision) and self._has_approved_keys_of(plan.target):
+            if asked is not None:
+                with self._keystore.transaction():
+                    self._approvals.forget(plan.ceremony_id)
+            return
+        if asked is None:
             newcomers = [plan.target] if is_for_newcomer else await self._rebuilding.newcomers(plan)
             lines = difference(self._seat, plan, newcomers)
             with self._keystore.transaction():
@@ -270,6 +280,13 @@ class Steps:
                     self._keystore.insert_ceremony(row, self._seat.now())
                 self._approvals.ask(plan.ceremony_id, kind, plan.digest, asked_by(row.signers), lines)
         self._approvals.require(plan.ceremony_id, plan.digest)
+
+    def _has_approved_keys_of(self, target: str) -> bool:
+        """Whether the admin has already agreed that this custodian gets its seeds of every epoch."""
+        # A restored custodian gets here only after the approval of its restore, which says so.
+        if target == self._seat.me and self._seat.restore_state.mark is not None:
+            return True
+        return self._approvals.has_approved(gets_seeds(self._seat.roster, target))
 
     def _learn_rosters(self, envelopes: Sequence[bytes]) -> None:
         """Store rosters from before the one in force. Each must have the digest that its successor names. Raises

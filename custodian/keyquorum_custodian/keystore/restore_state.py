@@ -36,6 +36,7 @@ class Mark:
     - ``withheld``: for each epoch that others report as destroyed, the names of these custodians.
     - ``without``: custodians whose testimony is missing. While ``proved_at`` is 0, the operator is asked whether to
       continue without them. Later, it means that the operator approved this.
+    - ``backed_up_at``: when the backup was made. 0 if an earlier release has restored it.
     """
 
     backup_id: str
@@ -45,6 +46,7 @@ class Mark:
     proved_at: int = 0
     withheld: Mapping[tuple[str, int], tuple[str, ...]] | None = None
     without: tuple[str, ...] = ()
+    backed_up_at: int = 0
 
     def payload(self) -> bytes:
         return jcs.dumps(
@@ -59,6 +61,7 @@ class Mark:
                     for (key_id, epoch), names in sorted((self.withheld or {}).items())
                 ],
                 **({"without": list(self.without)} if self.without else {}),
+                **({"backed_up_at": self.backed_up_at} if self.backed_up_at else {}),
             }
         )
 
@@ -79,6 +82,7 @@ class Mark:
             fields.integer("proved_at"),
             withheld,
             fields.texts("without", max_items=256) if "without" in fields else (),
+            fields.integer("backed_up_at") if "backed_up_at" in fields else 0,
         )
         fields.done()
         return mark

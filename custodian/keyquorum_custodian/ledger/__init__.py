@@ -5,6 +5,7 @@
 - ``store``: checkpoints, vouchers and alarms in the keystore
 - ``reader``: reads every leaf
 - ``changes``: what is in force by the changes among them
+- ``from_backup``: the changes in a restored backup, and whether history was lost
 - ``rivals``: stops at a second roster of one version
 - ``runs``: counts the runs of grants
 - ``waiting``: counts waiting periods

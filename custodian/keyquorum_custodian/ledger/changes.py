@@ -1,6 +1,6 @@
 """The changes that this custodian has read in the ledger, and what is in force by them (docs/spec/changes.md).
 
-None of this is in backups: a restored custodian reads the ledger again.
+A restored custodian reads and judges all of them again.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import only_adds
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.ledger.from_backup import BACKUP_LOG, decided_in_backup, lost_before
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Changes"]
@@ -45,10 +46,8 @@ WHERE log = ? AND leaf_index >= ? AND digest <> '' ORDER BY leaf_index LIMIT 100
 _EARLIER: Final = """
 SELECT log, decided FROM ledger_reading JOIN accepted_logs USING (log) WHERE log <> ? AND accepted > 0 ORDER BY accepted
 """
-_LAST_ACCEPTED: Final = """
-SELECT leaf FROM changes WHERE log = (SELECT log FROM accepted_logs WHERE accepted > 0 ORDER BY accepted DESC LIMIT 1)
-ORDER BY leaf_index LIMIT 2048 OFFSET ?
-"""
+_LAST_ACCEPTED: Final = "SELECT log FROM accepted_logs WHERE accepted > 0 ORDER BY accepted DESC LIMIT 1"
+_LEAVES: Final = "SELECT leaf FROM changes WHERE log = ? ORDER BY leaf_index LIMIT 2048 OFFSET ?"
 _DECIDED_COUNTS: Final = (
     "SELECT count(*) FROM changes JOIN ledger_reading USING (log) WHERE leaf_index < decided GROUP BY log"
 )
@@ -81,6 +80,8 @@ class Changes:
         """The roster that this custodian uses."""
         self.history = NO_HISTORY
         self.time = 0
+        self.lost_before = lost_before(keystore)
+        """Rights that were signed before this unix time are refused, because their revocations may be lost. Or 0."""
         self.listeners: list[Callable[[], None]] = []
         """Called after changes were read or decided. A crash can lose a call, so a listener must compare its own state
         with this one, also at the start."""
@@ -293,17 +294,30 @@ class Changes:
         # A fork can have the same roster after other changes, so its digest would not be enough.
         return Decided(self.before(roster.index + 1)[0], custodian.fingerprint)
 
-    def leaves(self, first: int) -> list[bytes]:
-        """Some change leaves of the last log that this custodian has accepted, after the ``first`` ones."""
-        return [blob(leaf) for (leaf,) in self._keystore.select(_LAST_ACCEPTED, first)]
+    def reported_log(self) -> str:
+        """The last log that this custodian has accepted, or its backup's changes until it has read as many."""
+        log = next((str(log) for (log,) in self._keystore.select(_LAST_ACCEPTED)), "")
+        has_decided = self._keystore.select("SELECT 1 FROM ledger_reading WHERE decided > 0")
+        return log if has_decided or self.count_in(log) >= self.count_in(BACKUP_LOG) else BACKUP_LOG
+
+    def count_in(self, log: str) -> int:
+        """The number of change leaves that this custodian has of a log."""
+        return number(self._keystore.select("SELECT count(*) FROM changes WHERE log = ?", log)[0][0])
+
+    def leaves(self, first: int, log: str = "") -> list[bytes]:
+        """Some change leaves after the ``first`` ones, by default of :meth:`reported_log`."""
+        return [blob(leaf) for (leaf,) in self._keystore.select(_LEAVES, log or self.reported_log(), first)]
 
     def decided_count(self) -> int:
         """How many of :meth:`leaves` were decided, in that log or an earlier one."""
-        return max((number(count) for (count,) in self._keystore.select(_DECIDED_COUNTS)), default=0)
+        counts = [number(count) for (count,) in self._keystore.select(_DECIDED_COUNTS)]
+        in_backup, _ = decided_in_backup(self._keystore)
+        return max([in_backup, *counts])
 
     def has_earlier_decisions(self) -> bool:
-        """Whether this log begins with the decided changes of each earlier one. The last may have decided none."""
-        return all(self.knows(log.before(decided)[0]) for log, decided in self._earlier_logs)
+        """Whether this log begins with the decided changes of each earlier one, and of a restored backup."""
+        _, in_backup = decided_in_backup(self._keystore)
+        return self.knows(in_backup) and all(self.knows(log.before(decided)[0]) for log, decided in self._earlier_logs)
 
     def states_of(self, tags: Iterable[str]) -> tuple[TopicState, ...]:
         size = self.stated_size

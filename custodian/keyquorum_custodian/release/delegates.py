@@ -8,16 +8,19 @@ from typing import Final
 from keyquorum_core.changes import delegations
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, in_ledger, no_delegation
 from keyquorum_core.changes.owners import ended
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
 from keyquorum_core.workloads import ISSUERS, Issuers, audience, custodian_audience, read_token, sealing_info
 from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.release.rights import from_lost_history
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.control import Control
 
@@ -64,6 +67,9 @@ class Delegates:
                 f"too few custodians or witnesses have cosigned the delegation to {delegate.name}",
                 next_step="It starts when a deciding set has. See who is missing with `keyquorum cluster status`.",
             )
+        # Its removal could be in the part of the ledger that was lost.
+        if self._changes.lost_before and self._was_listed_before_loss(topic, found):
+            raise from_lost_history(f"the delegation to {delegate.name}", signed.owner, self._changes.lost_before)
         found.require_delegate(delegate, now)
         # A thief of a member's key could go on in the name of the member's teams.
         revoked.require_standing("owner", delegate.identity.fingerprint)
@@ -73,6 +79,13 @@ class Delegates:
         elif self._control.person(delegate.name) != delegate.identity:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"this custodian knows another identity as {delegate.name}")
         return found
+
+    def _was_listed_before_loss(self, topic: Topic, delegation: Delegation) -> bool:
+        """A delegation has no date, and each new list repeats the others. So the last list from before counts."""
+        listed = self._changes.newest(topic)
+        while listed is not None and peek_bulletin(listed.content).issued_at >= self._changes.lost_before:
+            listed = self._changes.at(topic.tag, listed.index)
+        return listed is not None and Delegations.of(listed.content).find(delegation.name) == delegation
 
     def _require_token(self, delegation: Delegation, delegate: Delegate, at: int) -> None:
         text, wanted = self._token_of(delegate)

@@ -41,7 +41,7 @@ from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.trust.control import Control
 
-__all__ = ["Rights"]
+__all__ = ["Rights", "from_lost_history"]
 
 
 class Rights:
@@ -57,6 +57,7 @@ class Rights:
         # The coordinator could keep using a grant that has expired or was revoked.
         is_ended = self._is_ended(about.owner, about.owner_identity, grant.id, listed=grant.listed)
         grant.require_in_force(now, revoked=is_ended)
+        self._require_after_loss(about.owner, what, grant)
         # A grantee chooses the date of its request's grant. A log that begins before it would count the runs again.
         if grant.runs and now < grant.issued_at:
             step = "Wait until then, and compare the clocks of its signer and the custodian."
@@ -157,6 +158,7 @@ class Rights:
         # The coordinator could keep a service that its owner has revoked.
         if self._is_ended(signed.owner, signed.owner_identity, own_id, listed=signed.service.listed):
             raise _revoked(what, signed.owner)
+        self._require_after_loss(signed.owner, what, signed)
         named = signed.owner_identity, signed.owner, name
         topic = service_topic(*named)
         lists = self._changes.restricting(topic)
@@ -182,6 +184,11 @@ class Rights:
         # Anyone can sign a header that names a team.
         if self._changes.decided(sealer(about.owner, about.owner_identity, header.signer.fingerprint)) is None:
             raise not_a_sealer(about.owner, about.name, header.signer)
+
+    def _require_after_loss(self, owner: str, what: str, right: Grant | Manifest) -> None:
+        # Its revocation could be in the part of the ledger that was lost.
+        if self._changes.lost_before and right.issued_at < self._changes.lost_before:
+            raise from_lost_history(what, owner, self._changes.lost_before)
 
     def _require_not_retired(self, owner: str, identity: PublicIdentity, what: str) -> None:
         # Someone who has left could sign a new grant or service in the old format, with an old date.
@@ -218,6 +225,17 @@ class Rights:
         if covered is None or issued_at < int(covered.means):
             # A custodian that came later does not know what owners revoked before its time.
             self._old.require_covered(owner, what, issued_at)
+
+
+def from_lost_history(what: str, owner: str, lost_before: int) -> RefusedError:
+    """The refusal of a right that was signed before the ledger lost history."""
+    return RefusedError(
+        Reason.REVOKED,
+        f"{what} counts as revoked, because the cluster was restored with missing history",
+        expected=f"one from {moment(lost_before)} or later",
+        next_step=f"Ask {owner} to sign it again.",
+        details={"target": "history"},  # the status then shows a fault: perhaps no one has meant to end it
+    )
 
 
 def _revoked(what: str, owner: str, why: str = "was revoked") -> RefusedError:

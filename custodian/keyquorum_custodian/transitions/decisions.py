@@ -29,6 +29,7 @@ from keyquorum_custodian.transitions.continuation import NewLog
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_custodian.transitions.rosters import has_signed_handover
 from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.replacements import have_stopped, seeds_for
 
 __all__ = ["Decisions"]
 
@@ -59,6 +60,7 @@ class Decisions:
         self._new_log = new_log
         self._restore_state = restore_state
         self._present = Voters(roster)
+        self._approvals = approvals
         self._requests = Requests(keystore, approvals, "lost-custodian")
         self._waits = ""
         self._voters = lru_cache(maxsize=16)(lambda digest: Voters(peek_roster(changes.content(digest))))
@@ -332,12 +334,15 @@ class Decisions:
         return not is_restore and not before.know_decisions(staying)
 
     def _approved(self, names: Collection[str], *, is_whole: bool) -> bool:
-        """One approval covers all rosters, and all custodians that have left them."""
+        """One approval covers all rosters, all custodians that have left them, and the seeds for their successors."""
+        if is_whole and self._is_approved_with_restore(names):
+            return True
         left, lines = ", ".join(sorted(names)), list[str]()
         if left:
             lines += (
                 f"roster {self._roster.version} no longer has the keys of {left}, so the old voters cannot decide it",
                 "Approve only if their operators confirm that these custodians are lost, or stopped for good.",
+                *seeds_for(self._roster, names),
             )
         if not is_whole:
             lines += (
@@ -346,6 +351,12 @@ class Decisions:
                 " still runs with a roster that names no oldest release.",
             )
         return self._requests.approved((self._digest, *lines), lines)
+
+    def _is_approved_with_restore(self, names: Collection[str]) -> bool:
+        """Whether the admin has confirmed these departures when it let this custodian return."""
+        if self._restore_state.mark is None or self._restore_state.restored:
+            return False
+        return set(names) == {self._me} or self._approvals.has_approved(have_stopped(self._roster))
 
     def _remaining(self, voters: Voters) -> set[str]:
         """Those of these voters whose cosignatures this custodian can verify with the installed roster."""

@@ -58,6 +58,8 @@ class Approvals:
         self._keystore = keystore
         self._automatic = frozenset(automatic)
         self._clock = clock
+        self.postponed: set[str] = set()
+        """The requests that are not listed, because a later one is going to include them."""
 
     def automatic(self, kind: str) -> bool:
         """Whether requests of this kind need no approval."""
@@ -97,7 +99,13 @@ class Approvals:
 
     def pending(self) -> tuple[ApprovalRow, ...]:
         """The requests without a decision, oldest first."""
-        return tuple(self._as_of_now(row) for row in self._keystore.approvals() if not row.decision)
+        rows = (row for row in self._keystore.approvals() if not row.decision and row.request_id not in self.postponed)
+        return tuple(map(self._as_of_now, rows))
+
+    def has_approved(self, line: str) -> bool:
+        """Whether the admin has approved a request that showed exactly this line."""
+        query = "SELECT 1 FROM approvals, json_each(difference) WHERE decision = ? AND value = ? LIMIT 1"
+        return bool(self._keystore.select(query, APPROVED, line))
 
     def decide(self, request_id: str, subject: str, *, approve: bool) -> ApprovalRow:
         """Store the operator's decision. ``subject`` is the digest that the operator saw. The same decision can be

@@ -121,7 +121,12 @@ def bodies() -> list[tuple[str, str | list[str], bytes]]:
         retired_at=0, state="active",
     )  # fmt: skip
     seeds = record("seeds", (3).to_bytes(4, "big") + bytes(32), epoch=1, key_id="demo")
+    loss = record("loss", b"", before=1)
+    change = record("change", b"leaf", decided=1, position=0) + record("content", b"envelope")
+    leaves = record("leaves", block(b"first") + block(b"second"), first=7, log="ab" * 32)
     return [
+        ("the ledger", ["loss", "change", "content", "change", "content", "leaves"], loss + 2 * change + leaves),
+        ("a change behind the leaves", "MALFORMED", leaves + change),
         ("nothing", [], b""),
         ("one record", ["file"], file),
         ("in order", ["file", "epoch", "seeds", "epoch", "tpm"], file + epoch + seeds + epoch + tpm),

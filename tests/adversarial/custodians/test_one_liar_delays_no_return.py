@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum_coordinator.ceremonies import rejoin
 from keyquorum_coordinator.keys.certificates import fetch_certificate
+from keyquorum_coordinator.ledger.restoring import rejoin
 from keyquorum_core.backup.testimony import KnownEpoch, sign_testimony
 from keyquorum_core.backup.testimony_checks import open_testimony
 from keyquorum_core.ceremony.certified import peek_certificate

@@ -99,11 +99,10 @@ def repair(committee, epoch):
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    ("size", "rotate", "rotations"), [(5, rotate_without_it, 1), (3, rotate_with_copied_commitments, 2)]
-)
-def test_a_rejected_replacement_gets_no_seeds_by_a_rotation_and_a_repair(tmp_path, size, rotate, rotations):
-    with replaced(tmp_path, size) as committee:
+@pytest.mark.parametrize(("rotate", "rotations"), [(rotate_without_it, 1), (rotate_with_copied_commitments, 2)])
+def test_a_rejected_replacement_gets_no_seeds_by_a_rotation_and_a_repair(tmp_path, rotate, rotations):
+    """With "2 of 3", an admin who rejects the new keys also stops their roster."""
+    with replaced(tmp_path, 5) as committee:
         reject_replacement(committee)
         for _ in range(rotations):
             rotate(committee)
@@ -156,9 +155,9 @@ def settle(committee):
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize(("size", "rotate"), [(5, rotate_without_it), (3, rotate_with_copied_commitments)])
-def test_a_renewal_shows_the_keys_of_a_rejected_replacement(tmp_path, size, rotate):
-    with replaced(tmp_path, size) as committee:
+@pytest.mark.parametrize("rotate", [rotate_without_it, rotate_with_copied_commitments])
+def test_a_renewal_shows_the_keys_of_a_rejected_replacement(tmp_path, rotate):
+    with replaced(tmp_path, 5) as committee:
         reject_replacement(committee)
         rotate(committee)
         renewal = Make.rotate(committee, "key-1", kind=Kind.GENERATE)

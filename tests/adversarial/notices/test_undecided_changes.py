@@ -98,8 +98,6 @@ def test_a_replacement_gets_seeds_only_when_its_roster_is_decided(committee):
     vouch(committee)
     assert knowing_decided(committee, committee.roster_envelope) >= set(givers)
     for name in givers:
-        refused(Reason.APPROVAL, ceremony.propose_one, name)
-        approve(committee.nodes[name], "replace")
         ceremony.propose_one(name)
 
 

@@ -18,7 +18,7 @@ from tests.support.keys.epochs import committee, epochs
 from tests.support.logs import continuations as test_refused_logs
 from tests.support.logs.continuations import continue_real_log, last, show_false_log
 from tests.support.logs.documents import cluster
-from tests.support.scenes.restoring import wreck_and_restore
+from tests.support.scenes.restoring import back_up_without_changes, wreck_and_restore
 from tests.support.scenes.transitions import approve, continue_log, enter_offers, next_roster, serving, vouch
 
 __all__ = ["cluster", "committee"]
@@ -30,7 +30,7 @@ def test_a_restored_custodian_keeps_no_import_of_replaced_keys(committee, monkey
     enter_offers(c, *c.ids)
     monkeypatch.setattr(test_refused_logs, "certificate_of", lambda *_: (b"", SimpleNamespace(digest="f" * 64)))
     lists = test_refused_logs.false_lists(c, 1)
-    wreck_and_restore(c, "ch-1")
+    wreck_and_restore(c, "ch-1", back_up_without_changes(c, "ch-1"))
     real = show_false_log(c, before, lists)
     approve(c.nodes["ch-1"], "restore")
     node = continue_real_log(c, real, monkeypatch)
@@ -67,7 +67,7 @@ def test_a_false_log_puts_no_withheld_document_in_force_at_a_restored_custodian(
     c, before = cluster.committee, dict(cluster.committee.ledger.contents)
     body = peek_bulletin(cluster.node.bulletins.last_envelope(REFERENCE_VALUES)).body
     withheld = cluster.change(REFERENCE_VALUES.name, body)
-    wreck_and_restore(c, "ch-1")
+    wreck_and_restore(c, "ch-1", back_up_without_changes(c, "ch-1"))
     real = show_false_log(c, before, [withheld])
     approve(node := c.nodes["ch-1"], "restore")
     with suppress(KeyquorumError):

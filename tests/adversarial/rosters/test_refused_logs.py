@@ -11,7 +11,7 @@ from tests.support.keys.epochs import cancellation, committee, epochs
 from tests.support.logs.continuations import false_lists, last
 from tests.support.logs.live_continuations import continue_honestly
 from tests.support.scenes.changes import enter
-from tests.support.scenes.restoring import wreck_and_restore
+from tests.support.scenes.restoring import back_up_without_changes, wreck_and_restore
 from tests.support.scenes.transitions import continue_log, enter_offers, knowing_decided, vouch
 
 __all__ = ["committee"]
@@ -50,7 +50,7 @@ def test_replaced_keys_erase_no_epoch_at_a_restored_custodian(committee, monkeyp
     c, before = committee, dict(committee.ledger.contents)
     enter_offers(c, *c.ids)
     lists, real = false_lists(c, 1), c.ledger
-    wreck_and_restore(c, "ch-1")
+    wreck_and_restore(c, "ch-1", back_up_without_changes(c, "ch-1"))
     real.enter(c.roster_envelope)
     continue_log(c, last(real, real.size - 1), before, entered=False)
     vouch(c)

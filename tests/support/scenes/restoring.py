@@ -5,10 +5,12 @@ from __future__ import annotations
 import dataclasses
 import io
 from collections.abc import Iterable
+from unittest import mock
 
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.operators.roster import RosterCustodian, sign_roster
 from keyquorum_custodian.backup.create import write_backup
+from keyquorum_custodian.backup.history import History
 from keyquorum_custodian.backup.restore import Restored, restore
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
@@ -16,7 +18,7 @@ from keyquorum_custodian.node import Node
 from keyquorum_custodian.trust.owners import load_operators
 from tests.support.custodian import PASSPHRASE, Committee, equip
 
-__all__ = ["KEY", "all_say", "approve", "back_up", "enrol", "restored", "wreck_and_restore"]
+__all__ = ["KEY", "all_say", "approve", "back_up", "back_up_without_changes", "enrol", "restored", "wreck_and_restore"]
 
 KEY = RecipientKey.generate()
 
@@ -33,6 +35,12 @@ def back_up(committee: Committee, custodian: str, recipients: Iterable[Recipient
         if node is None:
             store.close()
     return sink.getvalue()
+
+
+def back_up_without_changes(committee: Committee, custodian: str) -> bytes:
+    """As release 0.3 made it, so the restored custodian does not know what was decided."""
+    with mock.patch.object(History, "records", return_value=()):
+        return back_up(committee, custodian)
 
 
 def restored(committee: Committee, custodian: str, backup: bytes) -> Restored:

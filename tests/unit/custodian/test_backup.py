@@ -201,8 +201,9 @@ def test_every_table_is_backed_up_or_left_out_on_purpose(committee: Committee) -
         "seeds": "seeds",
         "tpm": "tpm_states",
         "ceremony": "ceremonies",
+        "content": "change_contents",
     }
-    backed = {records.get(kind, f"{kind}s") for kind in SHAPES} - {"files", "roster-files"}
+    backed = {records.get(kind, f"{kind}s") for kind in SHAPES.keys() - {"file", "roster-file", "loss", "leaves"}}
     assert tables - {"meta", "sqlite_sequence"} == backed | NOT_BACKED_UP
 
 

@@ -118,6 +118,17 @@ def test_custodians(planner):
     assert planner.broken(custodians=replaced) == {"key demo epoch 1", *ALL}
 
 
+def test_new_keys_for_custodians_that_are_down_break_nothing(planner):
+    restored = planner.custodians("is-1", ch_1="new-ch-1", de_1="new-de-1")
+    assert planner.broken(custodians=restored) == {"key demo epoch 1", *ALL}
+    planner.held = replace(planner.held, holds={"is-1": frozenset({("demo", 1)})}, unknown="no quorum has judged")
+    found = planner.found(custodians=restored)
+    assert not any(each.breaks for each in found)
+    assert "only if enough of ch-1, de-1 were restored from backups" in found[-1].effect
+    planner.held = Holdings(unknown="the coordinator is away")
+    assert planner.broken(custodians=restored) == {"whatever may depend on it"}
+
+
 def test_a_removal_needs_force_and_the_cosigner_sees_why(planner):
     scene = planner.scene
     planner.documents(owners=scene.words("alice"))

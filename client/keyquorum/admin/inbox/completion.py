@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -49,13 +49,17 @@ class KeyStep:
     epoch: int
     custodian: str = ""
     is_precaution: bool = field(default=False, compare=False)
+    may_be_kept: bool = field(default=False, compare=False)
+    """Whether a renewal is needed only if the custodians with new keys have not kept the epoch."""
 
     def __str__(self) -> str:
         if self.kind == "replace":
             return (
                 f"give {self.custodian} the seeds of key {self.key_id} epoch {self.epoch}, unless it has kept them. "
-                f"The operators run `keyquorum sign`, and the admin of each custodian runs `{_APPROVE}`"
+                f"The admin of each custodian runs `{_APPROVE}`, once for all epochs"
             )
+        if self.kind == "renew" and self.may_be_kept:
+            return f"rotate key {self.key_id}. If no quorum has kept its seeds, renew it: each admin runs `{_APPROVE}`"
         if self.kind == "renew":
             return f"renew key {self.key_id} for the roster's custodians. The admin of each runs `{_APPROVE}`"
         if self.is_precaution:
@@ -97,7 +101,8 @@ def key_steps(
         held = rule.is_qualified(name for name in rule.ids if name in present and name not in lacking)
         steps += [KeyStep(key.key_id, "replace", key.epoch, name) for name in lacking if held]
         if key.active and (rule != quorum or others):
-            steps.append(KeyStep(key.key_id, "rotate" if rule == quorum and held else "renew", key.epoch))
+            kind = "rotate" if rule == quorum and held else "renew"
+            steps.append(KeyStep(key.key_id, kind, key.epoch, may_be_kept=rule == quorum))
         # The coordinator could withhold the roster that shows a replacement.
         elif key.active and roster.cluster_id and key.record.roster_digest not in known:
             steps.append(KeyStep(key.key_id, "rotate", key.epoch, is_precaution=True))
@@ -129,6 +134,8 @@ class Completion:
         self._absent = absent
         self._ordered: dict[KeyStep, tuple[str, float]] = {}
         self._failed: dict[str, KeyquorumError] = {}
+        self._needs_threshold: set[KeyStep] = set()
+        """The replacements that were refused with one signature, by an older release or a stricter policy."""
         self.has_ordered = False
         """Whether the last look has ordered a ceremony. The next one says whom it waits for."""
 
@@ -144,7 +151,8 @@ class Completion:
         view, status = self._inbox.view(), as_operator(self._inbox.profile, status_now)
         roster = view.register.chain[-1].roster
         first: dict[str, KeyStep] = {}
-        for step in key_steps(roster, view, status.keys, holds_of(status), _earlier(self._inbox)):
+        steps = key_steps(roster, view, status.keys, holds_of(status), _earlier(self._inbox))
+        for step in steps:
             first.setdefault(step.key_id, step)
         # The coordinator could withhold statements, so that the status lacks keys, and nothing seems left to do.
         if late := _late(status, roster):
@@ -153,7 +161,7 @@ class Completion:
             return f"custodians hold keys that the coordinator does not list: {some_of(hidden)}"
         if not first and not self._failed and status.verified:
             return as_operator(self._inbox.profile, partial(_unready, status))
-        waits = [self._advance(step, view, status) for step in first.values() if step.key_id not in self._failed]
+        waits = [self._advance(step, view, status) for step in self._due(first.values(), steps)]
         if not any(waits) and self._failed:
             raise next(iter(self._failed.values()))
         return ".\n  ".join(filter(None, waits))
@@ -242,6 +250,23 @@ class Completion:
 
     # -- keys ----------------------------------------------------------------------------------------------------------
 
+    def _due(self, first: Iterable[KeyStep], left: Sequence[KeyStep]) -> Iterator[KeyStep]:
+        """A custodian's first replacement goes alone, so that each admin sees one request. It covers the others."""
+        approved = {step.custodian for step in self._ordered.keys() - set(left)}
+        begun = set[str]()
+        for step in first:
+            if step.key_id in self._failed or (step.custodian in begun and step.custodian not in approved):
+                continue
+            yield step
+            if step.kind == "replace" and step.key_id not in self._failed:
+                begun.add(step.custodian)
+
+    def _is_ordered_alone(self, step: KeyStep, view: OperatorView) -> bool:
+        """Whether this operator orders a replacement without the others, which have signed the roster for it."""
+        roster = view.register.chain[-1].roster
+        has_others = bool(roster.cluster_id) and roster.operator_threshold > 1
+        return step.kind == "replace" and has_others and step not in self._needs_threshold
+
     def _advance(self, step: KeyStep, view: OperatorView, status: ClusterStatus) -> str:
         running = next((each for each in status.ceremonies if each.key_id == step.key_id), None)
         try:
@@ -249,6 +274,10 @@ class Completion:
         except KeyquorumError as error:
             if error.reason in _TEMPORARY:
                 return f"key {step.key_id}: {error.message}"
+            if self._is_ordered_alone(step, view) and error.reason is not Reason.APPROVAL:
+                self._needs_threshold.add(step)
+                self._ordered.pop(step, None)
+                return f"key {step.key_id} needs an order of more operators: {error.message}"
             error.message = f"key {step.key_id}: {error.message}"
             self._failed[step.key_id] = error
             return ""
@@ -263,32 +292,36 @@ class Completion:
         if step in self._ordered:
             return as_operator(self._inbox.profile, partial(self._look_back, step))
         keys = self._inbox._unlocked()
-        order = as_operator(self._inbox.profile, lambda link, own: self._begin(step, Ceremonies(link, own, [keys])))
+        begin = partial(self._begin, step, is_alone=self._is_ordered_alone(step, view))
+        order = as_operator(self._inbox.profile, lambda link, own: begin(Ceremonies(link, own, [keys])))
         if order:  # it needs the operators' threshold
             self._inbox.add(order)
         self.has_ordered = True
         return "has a new ceremony"
 
-    async def _begin(self, step: KeyStep, ceremonies: Ceremonies) -> bytes:
+    async def _begin(self, step: KeyStep, ceremonies: Ceremonies, *, is_alone: bool) -> bytes:
         """Returns an order for the inboxes, or follows the ceremony until it ends or waits for people."""
         now = int(time.time())
         if step.kind == "replace":
             plan = await ceremonies.plan_repair(step.key_id, step.custodian, now=now, epoch=step.epoch, replace=True)
-            self._ordered[step] = plan.ceremony_id, time.monotonic()
-            return ceremonies.sign(plan)
-        plan = await ceremonies.plan_rotation(step.key_id, now=now, renew=step.kind == "renew")
+            if not is_alone:
+                self._ordered[step] = plan.ceremony_id, time.monotonic()
+                return ceremonies.sign(plan)
+        else:
+            plan = await ceremonies.plan_rotation(step.key_id, now=now, renew=step.kind == "renew")
 
         def report(progress: Progress) -> None:
             if progress.detail.startswith(APPROVAL):
                 making.cancel()  # the coordinator goes on without a follower
 
-        making = asyncio.create_task(ceremonies.make(plan, report))
+        making = asyncio.create_task(ceremonies.rebuild(plan, report) if is_alone else ceremonies.make(plan, report))
         await asyncio.wait([making], timeout=_FOLLOW_SECONDS)
         making.cancel()
         await asyncio.wait([making])
         if not making.cancelled():
             making.result()
-        self._ordered[step] = "", time.monotonic()  # a plan can get another id with another number
+        # A rotation's plan can get another id with another number.
+        self._ordered[step] = plan.ceremony_id if is_alone else "", time.monotonic()
         return b""
 
     async def _look_back(self, step: KeyStep, connection: Connection, profile: Profile) -> str:

@@ -32,10 +32,11 @@ def consequences(before: Rules, after: Rules, held: Holdings, fingerprints: Mapp
 
 
 class _Epoch(NamedTuple):
-    """What becomes of an epoch. Both are empty if it stays as it is."""
+    """What becomes of an epoch. All are empty if it stays as it is."""
 
     lost: str = ""
     weaker: str = ""
+    needs_backups: str = ""
 
 
 class _Judge:
@@ -43,6 +44,8 @@ class _Judge:
         self._before, self._after, self._held = before, after, held
         present = {each.id: each.identity for each in after.roster.custodians}
         self._left = {each.id for each in before.roster.custodians if present.get(each.id) != each.identity}
+        # They serve nothing now, and keep their places. New keys take nothing from them that their backups have.
+        self._returning = self._left.intersection(present).difference(held.holds) if held.keys else set[str]()
         self._epochs = {(each.key_id, each.epoch): self._epoch(each) for each in held.keys}
         self._gone = dict(self._owners(fingerprints))
         self._same_policies = before.same_policies(after)
@@ -50,7 +53,7 @@ class _Judge:
     def all(self) -> Iterator[Consequence]:
         if self._held.unknown:
             # Without an answer, the removal of an owner or a custodian could lose data unnoticed.
-            risky = bool(self._left or self._gone or self._after.destroyed)
+            risky = bool(self._left - self._returning or self._gone or self._after.destroyed)
             effect = f"is NOT KNOWN what depends on this change: {self._held.unknown}"
             yield Consequence("unknown", "", "whatever may depend on it", effect, risky)
         for key in self._held.keys:
@@ -75,6 +78,10 @@ class _Judge:
         kept = [name for name in holders if name in rule.ids and name not in self._left]
         was, losses = _losses(rule, holders), _losses(rule, kept)
         names = ", ".join(kept) or "no custodian"
+        returning = [name for name in holders if name in self._returning]
+        if losses < 0 <= _losses(rule, [*kept, *returning]):
+            effect = f"opens again only if enough of {', '.join(returning)} were restored from backups that have it"
+            return _Epoch(needs_backups=effect)
         if losses < 0 <= was:
             step = "Add the new custodians first, let the owners rewrap and update, and only then remove the old ones"
             return _Epoch(lost=f"is under an epoch that only {names} would hold. That is no quorum. {step}")
@@ -86,6 +93,8 @@ class _Judge:
         found, label = self._epochs[key.key_id, key.epoch], f"key {key.key_id} epoch {key.epoch}"
         if found.lost:  # owners may have files under it that they have not registered
             yield Consequence("key", key.key_id, label, found.lost, breaks=True)
+        if found.needs_backups:
+            yield Consequence("key", key.key_id, label, found.needs_backups)
         if key.active and key.record and self._before.quorum != self._after.quorum != key.record.quorum:
             effect = "takes no new jobs and no new data until it is renewed for the new custodians"
             yield Consequence("key", key.key_id, f"key {key.key_id}", effect)

@@ -510,7 +510,8 @@ class Ceremonies:
         signers = open_plan(order, roster.operator_identities(), 1).signers
         if len(signers) >= roster.operator_threshold:
             return
-        what = str(plan.kind) if plan.kind in (Kind.DESTROY, Kind.REPLACE) else ""
+        needs_all = plan.kind is Kind.DESTROY or (plan.kind is Kind.REPLACE and not roster.cluster_id)
+        what = str(plan.kind) if needs_all else ""
         if plan.kind in MAKING and plan.certificate not in ("", NO_EPOCH):
             before = hint(await fetch_key(self._connection, self._profile, plan.key_id))
             changed = needs_threshold(replace(plan, suite=before.suite, policy=before.policy), plan)

@@ -275,7 +275,9 @@ def _of_admins(before: Roster, after: Roster) -> Iterator[str]:
     remaining = [each.id for each in before.custodians if keys.get(each.id) == each.witness_key]
     if before.cluster_id and not before.independent and not is_deciding(before.quorum_of(), remaining):
         left = ", ".join(each.id for each in before.custodians if each.id not in remaining)
-        yield f"confirm the departure of {left}. The admins of {', '.join(remaining)} run `keyquorum-custodian approve`"
+        is_alone = len(remaining) == len(before.custodians) - 1
+        admins = ", ".join(remaining if is_alone else sorted(keys))
+        yield f"confirm the departure of {left}. The admins of {admins} run `keyquorum-custodian approve`"
 
 
 def _require_harmless(found: Iterable[Consequence]) -> None:

@@ -20,7 +20,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.datasets.sealing_key import SealingKey
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
@@ -121,10 +121,15 @@ async def open_header(
     present = session.profile.roster
     answers = Answers(binding, present, record.quorum, recipient, "owner", clock=session.clock, parts=parts)
     total = len(answers.committee)
-    opened = await gather(
-        connection, answers, binding.job_id, grace=0.0, progress=progress, total=total, request=envelope
-    )
-    if not await session.still_trusts(roster, header.key_id):
+    try:
+        opened = await gather(
+            connection, answers, binding.job_id, grace=0.0, progress=progress, total=total, request=envelope
+        )
+    except KeyquorumError:
+        if not await session.has_new_custodians(answers, present, header.key_id):
+            raise
+        opened = None
+    if opened is None or not await session.still_trusts(roster, header.key_id):
         return await open_header(session, header, progress, new_data=new_data, granted=granted, of_job=of_job)
     for custodian in opened.blamed:
         _LOG.warning("data set %s: custodian %s gave a wrong answer", about.name, custodian)

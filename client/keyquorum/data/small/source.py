@@ -295,15 +295,20 @@ class Source:
         recipient, request, envelope = await asyncio.to_thread(prepare)
         roster = session.profile.roster
         answers = SlotAnswers(request, roster, record.quorum, recipient, clock=session.clock, wanted=wanted)
-        found = await gather(
-            session.connection("owner"),
-            answers,
-            answers.binding.job_id,
-            grace=session.grace if grace is None else grace,
-            progress=silent,
-            total=len(answers.committee),
-            request=envelope,
-        )
+        try:
+            found = await gather(
+                session.connection("owner"),
+                answers,
+                answers.binding.job_id,
+                grace=session.grace if grace is None else grace,
+                progress=silent,
+                total=len(answers.committee),
+                request=envelope,
+            )
+        except KeyquorumError:
+            if not await session.has_new_custodians(answers, roster, scope.key_id):
+                raise
+            return await self._ask(record, slots, new_data=new_data, wanted=wanted, grace=grace)
         await session.require_roster(scope.key_id)  # the coordinator could hold the request until the roster has ended
         for custodian in found.blamed:
             _LOG.warning("key %s: custodian %s gave a wrong answer", scope.key_id, custodian)

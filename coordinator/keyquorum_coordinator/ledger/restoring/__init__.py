@@ -1,6 +1,7 @@
 """Finds out that the log has lost leaves, and fetches them or continues it in a new log.
 
 - ``confirmation``: makes sure that the log is the newest before anything is written
+- ``rejoin``: carries testimonies for a restored custodian
 - ``newest_file``: the newest checkpoint that custodians showed, on disk
 - ``recovery``: fetches lost leaves
 - ``auditors_copy``: an auditor's copy of the log

@@ -12,6 +12,8 @@ the others. Then it is in one of these states:
   writes.
 - ``forked``: the log contradicts what custodians accepted.
 
+The answer of a restored custodian counts only after its return. So the coordinator carries testimonies while it asks.
+
 A custodian that appears later with a newer checkpoint has the same effect. A checkpoint counts only with the log's own
 signatures, so a lying custodian can't invent one. It can hide one (docs/reference/limits.md). Custodians of earlier
 releases can only tell the size that they accepted, without proof. These sizes count if a quorum reports them.
@@ -32,6 +34,7 @@ from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.log import Log
 from keyquorum_coordinator.ledger.restoring.recovery import Holder, Recovery, uninterrupted
+from keyquorum_coordinator.ledger.restoring.rejoin import Vouching
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import together
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError, failure
@@ -40,6 +43,7 @@ from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import LedgerStatus
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.waiting import end_tasks
 
 __all__ = ["Confirmation", "State"]
 
@@ -50,6 +54,7 @@ _BRIEFLY: Final = 0.5
 """How long to wait for further custodians when enough have answered."""
 _PAUSE: Final = 0.5
 _ASK_AGAIN: Final = 2.0
+_VOUCH_AGAIN: Final = 3.0
 _SILENT: Final = 5.0
 
 _log = logger()
@@ -73,7 +78,7 @@ class _Known:
 class Confirmation:
     """Holds the sequencer until the log is known to be the newest. ``on_change`` is called after each change of
     :attr:`state`, and ``keep`` with the newest checkpoint while leaves are missing, or None. While answers are
-    missing, ``pass_on`` gets the newest checkpoint that a custodian has accepted."""
+    missing, ``pass_on`` shows restored custodians the newest checkpoint that was accepted or cosigned."""
 
     def __init__(
         self,
@@ -93,6 +98,8 @@ class Confirmation:
         self._on_change = on_change
         self._keep = keep
         self._pass_on = pass_on
+        self._vouching = Vouching(fanout, cosigned=lambda: log.witnessed)
+        self._returns: dict[str, asyncio.Task[None]] = {}
         self._name = log_name(log.keys)
         self._known: dict[str, _Known] = {}
         self._asked: set[str] = set()
@@ -127,6 +134,12 @@ class Confirmation:
 
     async def run(self) -> None:
         """Ask the custodians until the log is the newest, and again whenever one of them could know more."""
+        try:
+            await self._keep_looking()
+        finally:
+            await end_tasks(self._returns.values())
+
+    async def _keep_looking(self) -> None:
         while True:
             # Noted first, so that a connection during the look also ends the wait.
             absent = [link for link in self._fanout.links.values() if not link.first_stream.is_set()]
@@ -248,13 +261,28 @@ class Confirmation:
         missing = self._missing()
         if missing is not None:
             self._stop("asking", missing)
-            if signed and not apart:
-                await self._pass_on(max(signed.values(), key=lambda each: each.checkpoint.size))
+            if not apart and any(link.restored for link in self._fanout.links.values()):
+                await self._help_restored(signed.values())
             return False
         if self.state != "current" or not self._ledger.confirmed:
             await uninterrupted(self._ledger.confirm, server)
             self._continue()
         return False
+
+    async def _help_restored(self, accepted: Iterable[SignedCheckpoint]) -> None:
+        if known := list(filter(None, [*accepted, self._ledger.witnessed])):
+            await self._pass_on(max(known, key=lambda each: each.checkpoint.size))
+        # Each has a task of its own, because a liar could call itself restored, and then hang.
+        for name in self._vouching.waiting():
+            if name not in self._returns or self._returns[name].done():
+                self._returns[name] = asyncio.create_task(self._vouch(name))
+
+    async def _vouch(self, name: str) -> None:
+        try:
+            await self._vouching.vouch(name)
+        except KeyquorumError as error:
+            _log.warning("custodian.not_rejoined", custodian=name, reason=str(error.reason), message=error.message)
+        await asyncio.sleep(_VOUCH_AGAIN)
 
     def _apart(self, signed: Mapping[str, SignedCheckpoint]) -> dict[str, SignedCheckpoint]:
         """The custodians that accepted another tree than this log's."""
@@ -296,7 +324,8 @@ class Confirmation:
             Reason.UNAVAILABLE,
             "the ledger takes no entries yet: too few custodians have said which part of it they know",
             expected=f"answers from more of {', '.join(sorted(missing))}",
-            next_step="Start and unlock these custodians. The coordinator continues by itself",
+            next_step="Start and unlock these custodians, and approve the return of restored ones. The coordinator"
+            " continues by itself",
         )
 
     # -- changes ------------------------------------------------------------------------------------------------------

@@ -143,7 +143,8 @@ class Copies:
             if (later := self._later.pop(link.id, None)) is not None:
                 later.cancel()
             self._waking[link.id].clear()
-            await self._sequencer.writable()
+            if not link.restored:  # the log can be closed until it has returned
+                await self._sequencer.writable()
             await self._attempt(link)
             await asyncio.sleep(_PAUSE - time.monotonic() % _PAUSE)  # all custodians then need the same segment
 

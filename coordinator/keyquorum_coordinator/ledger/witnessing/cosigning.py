@@ -521,10 +521,14 @@ class Witnesses:
     async def update_restored(self, accepted: SignedCheckpoint) -> None:
         """Show restored custodians a checkpoint of this log that another custodian has accepted.
 
-        They need it to return. The log may be closed until they do, and then no round of cosigning brings it."""
+        They need it and its leaves to return. The log may be closed until they do, and then no round of cosigning
+        brings it."""
         async with self._order:
             for link in self._fanout.links.values():
-                if link.connected and link.restored and link.ledger_size < accepted.checkpoint.size:
+                if not (link.connected and link.restored):
+                    continue
+                self.copies.wake(link, doubt=True)
+                if link.ledger_size < accepted.checkpoint.size:
                     self._is_at(link.id, link.ledger_size)
                     self._send(
                         link, await self._updates.make(link, accepted, cosign=True), Round([link.id], self._is_at)

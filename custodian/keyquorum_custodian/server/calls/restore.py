@@ -24,6 +24,7 @@ __all__ = ["BackupsService", "RestorationService"]
 _Context = Any
 _BATCH_BYTES = 256 << 10
 _BATCH_RECORDS = 64
+_COPY_PAUSES = (0.25, 0.25, 0.5, 1.0)  # seconds
 
 
 class RestorationService(rpc.RestorationServicer):
@@ -47,7 +48,8 @@ class RestorationService(rpc.RestorationServicer):
         return pb.TestifyResponse(testimony=testimony, documents=documents)
 
     async def Vouch(self, request: pb.VouchRequest, context: _Context) -> pb.VouchResponse:
-        proof = self._node.restoration.vouch(request.nonce, list(request.testimonies), list(request.documents))
+        restoration = self._node.restoration
+        proof = restoration.vouch(request.nonce, list(request.testimonies), list(request.documents), request.cosigned)
         return pb.VouchResponse(
             testified=proof.testified,
             lacking=[pb.EpochName(key_id=key_id, epoch=epoch) for key_id, epoch in proof.lacking],
@@ -105,6 +107,7 @@ class BackupsService(rpc.BackupsServicer):
     async def _pieces(self, recipients: list[bytes]) -> AsyncIterator[bytes]:
         node, sink = self._node, _Pieces()
         snapshot = Snapshot(node.keystore, node.config, int(node.clock()))
+        await self._wait_for_leaves(snapshot)
         writer = await self._work(BackupWriter, sink, recipients, cluster=node.config.cluster, custodian=node.config.id)
         batch: list[Record] = []
         for record in snapshot.records():  # reads the keystore, so it must run in the keystore's thread
@@ -125,6 +128,13 @@ class BackupsService(rpc.BackupsServicer):
         logger().warning(
             "backup made", backup=statement.backup_id, sequence=statement.sequence, recipients=len(recipients)
         )
+
+    async def _wait_for_leaves(self, snapshot: Snapshot) -> None:
+        """A coordinator can take lost leaves from a backup only if they reach its checkpoint."""
+        for pause in _COPY_PAUSES:
+            if snapshot.history is None or await asyncio.to_thread(snapshot.history.has_all_leaves):
+                return
+            await asyncio.sleep(pause)
 
     def _require_not_erased(self, snapshot: Snapshot) -> None:
         """Until a backup is recorded, no warning names it. The admin could take all copies of the seeds as deleted."""

@@ -20,6 +20,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.backup.testimony_checks import open_testimony
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import restoration_pb2 as pb
@@ -44,9 +45,16 @@ _log = logger()
 
 
 class Vouching:
-    """Passes questions and testimonies between custodians."""
+    """Passes questions and testimonies between custodians. ``cosigned`` returns the newest checkpoint that a quorum
+    has cosigned."""
 
-    def __init__(self, fanout: Fanout, clock: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self,
+        fanout: Fanout,
+        clock: Callable[[], float] = time.time,
+        cosigned: Callable[[], SignedCheckpoint | None] = lambda: None,
+    ) -> None:
+        self._cosigned = cosigned
         self._clock = clock
         self._fanout = fanout
         self._said: dict[str, str] = {}
@@ -69,6 +77,8 @@ class Vouching:
                 *(self._testimony(other, name, asked) for other in self._fanout.links.values() if other.id != name)
             )
             request = _carried(asked.nonce, [each for each in answers if each is not None])
+            if (cosigned := self._cosigned()) is not None:
+                request.cosigned = cosigned.encode()
             vouched = await _call(link, lambda stub: stub.Vouch(request, timeout=_TIMEOUT))
         except KeyquorumError as error:
             if error.reason not in _WAITS:
