@@ -5,28 +5,30 @@ The store is not trusted. A header or a manifest names the key, and only what th
 
 from __future__ import annotations
 
+import hashlib
 import io
 import tempfile
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import BinaryIO, Final, TypeVar, cast
 
 from keyquorum.cluster.files.placing import place
 from keyquorum.data.sealed.decrypting import plain_blocks
+from keyquorum.jobs.outcomes.held import read_held
 from keyquorum.jobs.outcomes.verify import OpenedJob, open_job
 from keyquorum.recovery.locked import Locked, remarks_on
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.datasets.review import is_held
+from keyquorum_core.datasets.review import is_held, read_start
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job import candidates
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
-from keyquorum_core.job.manifest import open_result
+from keyquorum_core.job.manifest import ResultStatement, open_result
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import JobKey, SealedKey
 from keyquorum_core.release.key_request import peek_request
@@ -125,30 +127,58 @@ def _job(store: Path, job_id: str, record: Record, owner: LoadedKeys) -> Locked 
     job = open_job(envelope, _column(row, "opening", bytes), owner.identity.public, job_id)
     worker = EvidenceDocument.parse(_column(_rows(record, "releases")[0], "evidence", bytes)).signing_key
     statement = open_result(_column(row, "statement", bytes), PublicIdentity.from_bytes(worker), job_id)
-    is_withheld = is_held(statement)
-    kinds = statement.artifacts.keys() - ({"result"} if is_withheld else set())
-    parts = {kind: _parts(store, job_id, kind, record) for kind in kinds}
+    # Only an artifact under the job's key shows that the worker had that key.
+    if "log" not in statement.artifacts or (is_held(statement) and "result" not in statement.artifacts):
+        raise RefusedError(Reason.ARTIFACT, "the worker's statement lacks an artifact")
+    parts = {kind: _parts(store, job_id, kind, record) for kind in statement.artifacts}
     sealed_key = job.manifest.options.sealed_key
     item = SealedKey.parse(sealed_key) if sealed_key else JobKey.parse(peek_request(envelope).payload)
+    reviews = (row for row in record.tables.get("held_results", ()) if row.get("reader") == owner.name)
+    decisions = [_column(row, "decision", bytes) for row in reviews if row.get("decision")]
 
     def open_(keys: Keys, out: Path) -> Sequence[str]:
         key = _key_of(job, item, keys)
+
+        def save(kind: str, purpose: str) -> None:
+            bound = binding(job_id, kind, worker)
+            with DecryptingReader(key.purpose_key(purpose), _Joined(parts[kind]), bound) as reader:
+                _save(kind, reader, staged, job.manifest.resources.output_mib << 20)
+
+        outcome = statement.outcome
         with _staged(out) as staged:
             staged.mkdir(mode=0o700)
-            # As in `job result`, a file of the result replaces a log of the same name.
-            for kind, purpose in (("log", "telemetry"), ("result", "result")):
-                if kind in parts:
-                    bound = binding(job_id, kind, worker)
-                    with DecryptingReader(key.purpose_key(purpose), _Joined(parts[kind]), bound) as reader:
-                        _save(kind, reader, staged, job.manifest.resources.output_mib << 20)
-        if is_withheld:
-            return ["its result is held for review by the data's owners, and stays closed"]
-        return [] if statement.outcome == "completed" else [f"the job ended as {statement.outcome}"]
+            save("log", "telemetry")  # as in `job result`, a file of the same name replaces it
+            if is_held(statement):
+                outcome = _save_held(parts["result"], staged, job, statement, worker, decisions, owner)
+            elif "result" in parts:
+                save("result", "result")
+        return [] if outcome == "completed" else [f"the job ended as {outcome}"]
 
-    # Only an artifact shows that the worker had the job's key.
-    if "log" not in parts:
-        raise RefusedError(Reason.ARTIFACT, "the worker's statement names no log")
     return Locked(f"jobs/{job_id}", (item,), open_)
+
+
+def _save_held(
+    parts: Sequence[Path],
+    folder: Path,
+    job: OpenedJob,
+    statement: ResultStatement,
+    worker: bytes,
+    decisions: Sequence[bytes],
+    owner: LoadedKeys,
+) -> str:
+    """Returns the job's real outcome. Raises ``APPROVAL`` unless the data's owners had approved the result."""
+    # Anyone can encrypt a held result, so only the signed digest shows whose it is.
+    if hashlib.file_digest(_Joined(parts), "sha256").hexdigest() != statement.artifacts["result"].sha256:
+        raise RefusedError(Reason.DIGEST, "the held result is not the one that its worker has signed")
+    file = cast(BinaryIO, _Joined(parts))
+    real, files, log = read_held(file, read_start(file), decisions, owner, job.manifest, statement, worker=worker)
+    with closing(files):
+        with place(folder, "job.log", executable=False) as out:
+            out.write(log)
+        for name in files:
+            with place(folder, name, executable=False) as out:
+                files.copy(name, out)
+    return real.outcome
 
 
 def _key_of(job: OpenedJob, item: JobKey | SealedKey, keys: Keys) -> DerivedKey:
@@ -215,6 +245,9 @@ class _Joined(io.RawIOBase):
     def __init__(self, paths: Iterable[Path]) -> None:
         self._paths = iter(paths)
         self._present = io.BytesIO()
+
+    def readable(self) -> bool:
+        return True
 
     def readinto(self, buffer: memoryview, /) -> int:  # type: ignore[override]
         while not (count := self._present.readinto(buffer)) and len(buffer):

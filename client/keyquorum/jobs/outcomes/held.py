@@ -20,9 +20,9 @@ from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError, printable
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
-from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.manifest import Manifest, ResultStatement
 
-__all__ = ["Copy", "Limited", "download_held", "fetch_held", "open_held"]
+__all__ = ["Copy", "Limited", "download_held", "fetch_held", "open_held", "read_held"]
 
 Copy = Callable[[str, Callable[[bytes], Awaitable[None]], int, bytes], Awaitable[None]]
 """``copy(kind, write, size, sha256)`` passes an artifact to ``write``. It raises for another size or digest."""
@@ -75,10 +75,27 @@ def open_held(
     Raises :class:`StateError` (``APPROVAL``) while a data owner has not decided, and :class:`RefusedError`:
     ``APPROVAL`` after a refusal, ``UNSEAL`` for a wrong share.
     """
-    key = lock.key(_shares(lock, outcome.statement.artifacts["result"].sha256, decisions, me, outcome.manifest))
-    limit, files = outcome.manifest.resources.output_mib << 20, ResultFiles()
+    worker = outcome.evidence.signing_key
+    real, files, log = read_held(file, lock, decisions, me, outcome.manifest, outcome.statement, worker=worker)
+    return Result(replace(outcome, statement=real), files, log, from_cache=False)
+
+
+def read_held(
+    file: BinaryIO,
+    lock: Lock,
+    decisions: Sequence[bytes],
+    me: LoadedKeys,
+    manifest: Manifest,
+    statement: ResultStatement,
+    *,
+    worker: bytes,
+) -> tuple[ResultStatement, ResultFiles, bytes]:
+    """As :func:`open_held`, for the worker with this signing key. Returns the real outcome, the files and the log."""
+    key = lock.key(_shares(lock, statement.artifacts["result"].sha256, decisions, me, manifest))
+    limit = manifest.resources.output_mib << 20
+    files = ResultFiles()
     try:
-        with DecryptingReader(key, file, binding(lock.job_id, "held", outcome.evidence.signing_key)) as reader:
+        with DecryptingReader(key, file, binding(lock.job_id, "held", worker)) as reader:
             end = HeldEnd.parse(read_frame(reader, HeldEnd.MAX_BYTES))
             log = read_frame(reader, _MAX_LOG)
             limits = BundleLimits(max_files=100_000, max_file_bytes=limit, max_total_bytes=limit)
@@ -87,8 +104,7 @@ def open_held(
     except BaseException:
         files.close()
         raise
-    real = replace(outcome.statement, outcome=end.outcome, exit_code=end.exit_code, reason=end.reason)
-    return Result(replace(outcome, statement=real), files, log, from_cache=False)
+    return replace(statement, outcome=end.outcome, exit_code=end.exit_code, reason=end.reason), files, log
 
 
 def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys, manifest: Manifest) -> list[bytes]:
