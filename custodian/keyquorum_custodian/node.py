@@ -222,7 +222,7 @@ class Node:
                 f"{since} too few custodians or witnesses have vouched for this view of"
                 f" the ledger. Missing: {', '.join(late)}. After {duration(self.config.max_decision_age)} releases stop"
             )
-        out += self.ledger_warnings()
+        out += self.ledger_warnings() + self.policy.warnings()
         if self.quarantine.in_force:
             out.append(
                 f"{self.quarantine.in_force} QUARANTINED: workers whose later attestation failed; see"

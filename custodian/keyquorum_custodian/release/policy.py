@@ -20,7 +20,7 @@ from keyquorum_core.policy.approvals import FindApprovals
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
 from keyquorum_core.policy.engine import Decision, PolicyEngine
 from keyquorum_core.policy.facts import NEVER_INSPECTED, DataFacts, JobFacts, QuorumFacts, Request, Seat, WorkerFacts
-from keyquorum_core.policy.lists import ControlledList
+from keyquorum_core.policy.lists import ControlledList, warnings_of_unread
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.policy.seat import PolicySeat, SteadyTime
 from keyquorum_core.times import moment
@@ -153,6 +153,12 @@ class CustodianPolicy(PolicySeat):
     def all_in_force(self) -> list[tuple[PolicyEngine, Situation]]:
         """As :meth:`in_force`, and then the same for a change that waits. Each must permit a request."""
         return [self.in_force(), *(seat.in_force() for seat in self._next_seats())]
+
+    def warnings(self) -> list[str]:
+        """One for each accepted list that the accepted policy does not read."""
+        policy = self._bulletins.accepted(policy_kind(self.seat))
+        accepted = [kind.name for kind in _LISTS.values() if self._bulletins.accepted(kind) is not None]
+        return [] if policy is None else warnings_of_unread(accepted, policy.value.lists)
 
     def waiting_bundles(self) -> list[str]:
         """The digests of the bundles that decide beside the accepted one."""
