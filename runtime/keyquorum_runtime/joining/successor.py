@@ -82,9 +82,10 @@ class Successor:
 
 
 def is_coordinator(request: JoinRequest, register: Register) -> bool:
-    """Whether the newest roster has the keys of this request, and the list of members has its digest."""
+    """Whether a roster of the chain has the keys of this request, and the list of members has its digest."""
     from keyquorum_runtime.joining.differences import names_keys_of
 
-    if register.roster is None or not names_keys_of(register.roster, request):
+    # A later roster can have renewed its certificate, or continued its log.
+    if not any(names_keys_of(each.roster, request) for each in register.chain):
         return False
     return register.members().get(str(request)) == request.digest

@@ -112,7 +112,7 @@ def test_a_pool_and_a_custodian_without_a_port_follow(linked):
     linked.stop("is-1")
     settings.write_text(f'connect_to = ["{linked.host}:7443"]\n' + settings.read_text())
     linked.serve("is-1")
-    linked.declare(custodians={"ch-1": None, "de-1": None, "is-1": {"address": "none"}})
+    linked.declare(addresses={"is-1": "none"})
     link = linked.json(COORDINATOR, "keyquorum-coordinator link --dir DIR")["link"]
     words = linked.json("olga", "keyquorum sign")["own_words"]
     as_pool = "--pool --name gpu --evidence development --dir DIR"

@@ -52,6 +52,8 @@ def begin(
         if role == "operator":
             parts["roster"] = first.digest.encode() if first else b""
         make_request(folder, found, role, name, parts)
+    if roster is not None and not profile.exists():
+        JoiningStore(folder).learn(installed=read_bytes(roster, "the roster", 2 * MAX_ROSTER))
     return Member(folder)
 
 

@@ -77,7 +77,7 @@ def documents_for(request: JoinRequest, view: OperatorView, now: int) -> list[Do
     Nothing else changes. Operators who work at the same time make the same bytes, so their signatures add up."""
     documents = []
     last = view.register.chain[-1]
-    if not names_keys_of(last.roster, request):
+    if not (names_keys_of(last.roster, request) or is_coordinator(request, view.register)):
         issued_at, expires_at = _dates_after(last, now)
         roster = replace(
             last.roster,

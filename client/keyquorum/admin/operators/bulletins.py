@@ -14,7 +14,7 @@ from keyquorum_core.changes.transfers import KIND as TRANSFER
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, merge
 from keyquorum_core.encoding.strict_json import loads
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.bulletin import (
     BULLETIN_TYPES,
@@ -109,14 +109,21 @@ def cosign(envelope: bytes, signers: Sequence[Identity]) -> tuple[Bulletin, byte
 
 
 def renew(
-    envelope: bytes, by: Trusted, *, expires_at: int, signers: Sequence[Identity], cluster_id: str = ""
+    envelope: bytes,
+    by: Trusted,
+    *,
+    expires_at: int,
+    signers: Sequence[Identity],
+    cluster_id: str = "",
+    begun: bytes = b"",
 ) -> tuple[Bulletin, bytes]:
     """Make the next version of a document, with the same body, and sign it with ``signers``.
 
     The signers may be other operators than before. The operators in ``by`` must have signed the current version, which
-    may have expired. If that has no cluster id, the next one gets ``cluster_id``.
+    may have expired. If that has no cluster id, the next one gets ``cluster_id``. ``begun`` is the next version with
+    the signatures of other operators, if they have made it. Its dates count then.
 
-    Raises the errors of :func:`verify_bulletin`, and ``BULLETIN`` for a transfer.
+    Raises the errors of :func:`verify_bulletin`, ``BULLETIN`` for a transfer, and ``EXISTS`` if ``begun`` differs.
     """
     known = verify_bulletin(envelope, peek_bulletin(envelope).kind, by.operators, by.threshold, cluster=by.cluster)
     # The coordinator could put a transfer among the files that new operators sign again without reading them.
@@ -125,7 +132,19 @@ def renew(
         raise MalformedError(Reason.BULLETIN, "a transfer cannot be renewed", next_step=step)
     made = replace(known, version=known.version + 1, issued_at=by.now, expires_at=expires_at, last_moment=0)
     made = Lineage(known.cluster_id or cluster_id, known).place(made)
-    return made, sign_bulletin(made, signers)
+    if not begun:
+        return made, sign_bulletin(made, signers)
+    theirs = peek_bulletin(begun)
+    made = replace(made, issued_at=theirs.issued_at, expires_at=theirs.expires_at)
+    # Another operator could pass off other content, or a much longer time, as the renewal.
+    if made.digest != theirs.digest or max(made.issued_at - by.now, made.expires_at - expires_at) > MAX_AHEAD:
+        raise StateError(
+            Reason.EXISTS,
+            "the file for the next version exists, and is not this renewal",
+            expected=f"{made.name} with the same content, which ends no later than yours would",
+            next_step="Compare both files with `keyquorum bulletin show`, or choose another --out.",
+        )
+    return made, merge([begun, sign_bulletin(made, signers)], made.kind, MAX_BULLETIN_ENVELOPE)
 
 
 def read_as(kind: BulletinKind[T], data: bytes, trusted: Trusted | None) -> T:

@@ -114,25 +114,32 @@ def renew(
 ) -> None:
     """Sign the next version of a bulletin, with the same content.
 
-    Use it before a bulletin expires, or when new operators must sign what former operators signed.
+    Use it before a bulletin expires, or when new operators must sign what former operators signed. If --out already
+    has this renewal from another operator, your signature is added.
     """
     from keyquorum.admin.operators.bulletins import renew as sign_again
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
+    from keyquorum_runtime.disk.atomic import replace_file
     from keyquorum_runtime.disk.files import read_bytes
 
     envelope = read_bytes(file, "document", max_bytes=MAX_BULLETIN_ENVELOPE)
     by = trusted(operators, cluster)
     ask = output.passphrase_source(passphrase_file)
     signers = [unlock(path, "operator", None, ask) for path in operator_key]
+    begun = read_bytes(out, "the next version", max_bytes=MAX_BULLETIN_ENVELOPE) if out.exists() else b""
     made, signed = sign_again(
         envelope,
         by,
         expires_at=by.now + days * 86400,
         signers=[each.identity for each in signers],
         cluster_id=lineage_of(cluster, operator_key, roster, file).cluster_id,
+        begun=begun,
     )
-    write_new(out, signed, private=False)
+    if begun:
+        replace_file(out, signed)
+    else:
+        write_new(out, signed, private=False)
     if made.cluster_id and not made.replaces:
         note_unknown_origin(file)
     show_bulletin(made, [each.name for each in signers], as_json)
