@@ -248,6 +248,8 @@ class Node:
             if not self.bulletins.digest(kind.name)
         ]
         out += self.collateral.signer_warnings(self.changes)
+        if clock_problem := self.policy.clock_problem():  # by the saved time, valid documents look expired
+            return [clock_problem, *out, *self.ledger_documents.warnings()]
         return out + self.bulletins.warnings() + self.ledger_documents.warnings() + self.collateral.warnings()
 
     @property

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from tests.simulation.model import Invariant
-from tests.simulation.stories import COORDINATOR
 
 
 class Known(NamedTuple):
@@ -28,17 +27,10 @@ def _cancelled_job_runs(violation, history):
     return "for the cancelled job" in str(violation) and _is_rolled_back(violation)
 
 
-def _clock_was_ahead(violation, history):
-    return "the clock was set back" in str(violation) and ("clock ahead", COORDINATOR) in history.all_faults
-
-
 FAILURES = {
     "lost-push": Known("2-of-3; back_up_coordinator; push alice k0 d1; restore_coordinator 0", _lost_with_the_database),
     "cancelled-job-runs": Known(
         "2-of-3; submit alice k0 later j1; back_up_coordinator; cancel j1; restore_coordinator 0", _cancelled_job_runs
-    ),
-    "coordinator-clock": Known(
-        "2-of-3; set_clock coordinator +8h; submit alice k0 now j1", _clock_was_ahead, ends_story=True
     ),
 }
 

@@ -52,6 +52,16 @@ def test_custodians_return_with_the_coordinator_and_rights_are_signed_again(simu
     assert all(f"{line} -> ok" in audit for line in ("pull alice d0", "pull bob d0", "decrypt carol s0")), audit
 
 
+def test_a_wrong_clock_at_the_coordinator_expires_and_stops_nothing(simulate):
+    story = (
+        "2-of-3; submit alice k0 later j0; set_clock coordinator +8h; submit alice k0 now j1; wait 5;"
+        " kill coordinator; restart; wait 5; push alice k0 d1; set_clock coordinator -8h; rotate k0"
+    )
+    told = simulate("--story", story)
+    assert set(re.findall(r"-> (\S+)", told)) == {"ok"}, told
+    assert "result j0 -> ok" in told
+
+
 @pytest.mark.parametrize(
     "losses",
     [

@@ -91,7 +91,7 @@ def join(
             from keyquorum_custodian.cli.successor import move_to
 
             check_same(directory, load_config(directory).id, custodian_id)
-            if move_to(successor, directory):
+            if move_to(successor, directory, review):
                 return
         default = "" if address == NO_ADDRESS else listen_for(address) if update or not listen else listen
         found, secret = open_link(link, directory, "custodian", custodian_id), None

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import UnavailableError
 from keyquorum_custodian.cli import unattended
 from keyquorum_custodian.cli.approvals import approve
-from keyquorum_custodian.cli.joining import review
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.operator.client import fetch_approvals, fetch_status
 from keyquorum_custodian.transitions.continuation import NOT_READ, REFUSED
@@ -26,15 +26,17 @@ _SETTLE_SECONDS: Final = 5
 """A request about missing changes ends by itself if they arrive."""
 
 
-def move_to(successor: Successor, directory: Path) -> bool:
-    """Returns whether the custodian is running. If so, it has accepted the new coordinator's ledger."""
+def move_to(successor: Successor, directory: Path, review: Callable[[Path], None]) -> bool:
+    """Returns whether the custodian is running. If so, it has accepted the new coordinator's ledger.
+
+    ``review`` asks the admin about the documents that wait."""
     config = load_config(directory)
     request = successor.wait_for_admission(content_of(config.path(config.roster)))
     is_running = _is_running(directory)  # it soon restarts its listeners
     if config.connect_to:
         unattended.set_members(directory, connect_to=[successor.address(request)])
     successor.use_board()
-    move = _Move(directory)
+    move = _Move(directory, review)
     wait_for(move.review)
     if is_running:
         wait_for(move.accept_ledger)
@@ -56,7 +58,8 @@ def _is_running(directory: Path) -> bool:
 class _Move:
     """Each method returns what is still awaited. In a terminal, it asks the admin instead of naming a command."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, review: Callable[[Path], None]) -> None:
+        self._ask_for_review = review
         self._directory = directory
         self._delivery = Delivery(load_config(directory))
         self._asks = sys.stdin.isatty()
@@ -68,7 +71,7 @@ class _Move:
         waiting = {document.digest for document, _ in self._delivery.waiting()}
         if self._asks and waiting - self._reviewed:
             self._reviewed |= waiting
-            review(self._directory)
+            self._ask_for_review(self._directory)
         if self._delivery.waiting():
             return f"your review. In another terminal, run `keyquorum-custodian review --dir {self._directory}`"
         return ""
