@@ -12,7 +12,7 @@ import json
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import IO
@@ -50,6 +50,7 @@ from keyquorum_coordinator.api.services import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
+from keyquorum_coordinator.backup.folder import keep_copy
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
@@ -58,15 +59,14 @@ from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.clock import QuorumClock
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import kept_headers
-from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_coordinator.drills import store as drill_store
 from keyquorum_coordinator.drills.engine import Circumstances, Drills
 from keyquorum_coordinator.drills.identity import load_drill_key
 from keyquorum_coordinator.drills.schedule import Schedule
 from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
 from keyquorum_coordinator.drills.service import DrillsService, kind_messages
+from keyquorum_coordinator.jobs import ended
 from keyquorum_coordinator.jobs.dispatching.quarantine import WorkerQuarantine
-from keyquorum_coordinator.jobs.missed_ends import mark_missed_ends
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import Releases
@@ -82,6 +82,7 @@ from keyquorum_coordinator.keys.epochs import KnownEpochs
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.ledger.announcements import Announcements
+from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
@@ -99,9 +100,12 @@ from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
 from keyquorum_coordinator.metrics import Metrics
+from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
+from keyquorum_coordinator.rebuilding.checks import RecordChecks
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.database import Database, make_engine
 from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
+from keyquorum_coordinator.storage.records import Records
 from keyquorum_coordinator.storage.rosters import previous_roster
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
@@ -232,7 +236,7 @@ class CoordinatorServer:
             log,
             self.sequencer,
             self.fanout,
-            Recovery(log, partial(find_request_ids, self.database), self._recovered),
+            Recovery(log, partial(find_request_ids, self.database)),
             pass_on=self.witnesses.update_restored,
             on_change=self._say_health,
             keep=partial(keep_newest, config.directory),
@@ -261,8 +265,27 @@ class CoordinatorServer:
             on_entry=self.metrics.quarantined.inc,
             on_leaf=self.outbox.wake,
         )
+        self.authority = Authority(self.database, self.sequencer, self.changes, trust.roster.cluster_id, ended.follow)
         self.withdrawals = Withdrawals(
-            self.database, self.fanout, self.jobs, trust.roster, self.changes, clock=clock, on_leaf=self.outbox.wake
+            self.database,
+            self.fanout,
+            self.jobs,
+            trust.roster,
+            self.changes,
+            self.authority,
+            clock=clock,
+            on_leaf=self.outbox.wake,
+        )
+        self.records = Records(self.database, store, trust.roster.cluster_id)
+        self.catching_up = CatchingUp(
+            self.database,
+            store,
+            self.records,
+            RecordChecks(self.fanout, self.database, self.authority, policy, self.withdrawals.check_sealer),
+            self.sequencer,
+            self.authority,
+            clock=clock,
+            on_change=self._caught_up,
         )
         self.artifacts = ArtifactStore(
             self.database,
@@ -315,7 +338,7 @@ class CoordinatorServer:
             independent=self.independent,
             drills=partial(kind_messages, self.drills),
             unconfirmed_jobs=self.jobs.unconfirmed,
-            storage_problems=self.storage.problems,
+            storage_problems=self._storage_problems,
             database=self.database,
             policy=policy,
             certificates=self.certificates,
@@ -336,6 +359,7 @@ class CoordinatorServer:
         self.job_requests = JobRequests(
             jobs=self.jobs,
             artifacts=self.artifacts,
+            records=self.records,
             releases=self.releases,
             retention=Retention(
                 self.jobs,
@@ -368,9 +392,17 @@ class CoordinatorServer:
 
     async def _not_due(self) -> Collection[str]:
         """The keys that their schedule must neither rotate nor erase now."""
-        if self.clock.error():
+        if self.clock.error() or not self.records.is_current:  # an old database lacks the jobs that need an epoch
             return {epoch.key_id for epoch in await self.ceremonies.keys()}
         return await self._drilled()
+
+    async def _storage_problems(self) -> dict[str, str]:
+        return self.storage.problems | await self.catching_up.problems()
+
+    def _caught_up(self) -> None:
+        """The database may have got jobs that are ready, and leaves."""
+        self.outbox.wake()
+        self.job_requests.dispatcher.wake()
 
     def _batch_window(self) -> float:
         return max(self.config.ledger_batch_ms / 1000, self.witnesses.patience())
@@ -401,7 +433,7 @@ class CoordinatorServer:
             | CHANGE_ROLES,
             observe=self.metrics.observe_call,
             report=report,
-            acting=Acting(self.withdrawals.heirs, delegates),
+            acting=Acting(self.withdrawals.heirs, delegates, self.catching_up.admit),
             admit=admit,
         )
         server = one_queue(grpc.aio.server(interceptors=[guard, self._limits], options=_server_options()))
@@ -426,7 +458,9 @@ class CoordinatorServer:
         add_DataNoticesServicer_to_server(DataNoticesService(self.tending.notices, self.database, self._clock), server)
         add_ServicesServicer_to_server(AgentsService(self.job_requests, self._clock), server)
         add_DataStoreServicer_to_server(
-            DataStoreService(self.config, self.jobs, self._objects, self.withdrawals, self._check_epoch, self._clock),
+            DataStoreService(
+                self.config, self.jobs, self._objects, self.records, self.withdrawals, self._check_epoch, self._clock
+            ),
             server,
         )
         rpc.add_JobsServicer_to_server(JobsService(self.job_requests), server)
@@ -469,6 +503,7 @@ class CoordinatorServer:
         if self.config.ledger_listen:
             self.ledger_url = await self._reader.start(self.config.ledger_listen, *self.config.ledger_tls)
         await asyncio.to_thread(self.cosignatures.load, int(self._clock()))
+        await self.catching_up.note_position()
         self.fanout.tunnels.arrived = lambda custodian: self.fanout.links[custodian].heard()
         self.fanout.tunnels.start()
         await self.fanout.start()
@@ -490,8 +525,11 @@ class CoordinatorServer:
             keep_running(self.collateral.run),
             keep_running(self._sweep),
             keep_running(self._forget_headers),
-            keep_running(HeaderCopies(self.database, self._objects).run, self._check_copy),
-            keep_running(self.job_requests.retention.run),
+            keep_running(self.authority.run),
+            keep_running(self.catching_up.run),
+            keep_running(self.records.run),
+            keep_running(keep_copy, self.config, self._objects, self._clock),
+            keep_running(self.job_requests.retention.run, self.catching_up.wait),
             keep_running(self._measure),
             keep_running(self._look_ahead),
             keep_running(self.withdrawals.relay),
@@ -536,12 +574,6 @@ class CoordinatorServer:
         for name, serves in ready.items():
             await self._health.set(name, states.SERVING if serves else states.NOT_SERVING)
 
-    def _recovered(self, leaves: Iterable[bytes]) -> None:
-        # In the background, because a slow custodian must not keep the ledger closed.
-        self._tasks.append(asyncio.create_task(self.changes.contents.find_lost(leaves)))
-        if self.fanout.roster.cluster_id:
-            self._tasks.append(asyncio.create_task(mark_missed_ends(self.database, self.changes, int(self._clock()))))
-
     def _ceremony_ended(self, leaves_work: bool) -> None:
         # The caller's answer goes first. If the process ends meanwhile, the next start does this work.
         later = asyncio.get_running_loop().call_later
@@ -577,6 +609,7 @@ class CoordinatorServer:
         while True:
             await asyncio.sleep(_SWEEP_SECONDS)
             await self.sequencer.writable()
+            await self.catching_up.wait()
             if self.clock.error():  # the quorum's clocks could be the wrong ones
                 continue
             try:
@@ -590,19 +623,6 @@ class CoordinatorServer:
         is_erased = LostEpochs(self.fanout, self.changes).is_erased
         if self.fanout.roster.cluster_id and await is_erased(header.key_id, header.epoch):
             raise StateError(Reason.KEY_STATE, f"key {header.key_id} epoch {header.epoch} was destroyed")
-
-    async def _check_copy(self, copy: DataSetHeader, epoch: int) -> None:
-        """Raise unless this header from the object store may replace one of ``epoch``."""
-        # With a stranger's header, the owner could no longer list its data sets, or push or remove this one.
-        await self.withdrawals.check_sealer(copy)
-        if not self.fanout.roster.cluster_id:
-            return
-        is_erased = LostEpochs(self.fanout, self.changes).is_erased
-        await self._check_epoch(copy)  # an earlier copy can still be good
-        # After all consents, a notice or a cancellation can still save the epoch.
-        known = await self.ceremonies.key(copy.key_id, epoch)
-        if known.state != "destroyed" and not await is_erased(copy.key_id, epoch):
-            raise StateError(Reason.EPOCH, "no quorum states that the data set's epoch is erased")
 
     async def _forget_headers(self) -> None:
         while True:
@@ -654,6 +674,7 @@ class CoordinatorServer:
             await stopping
         self.fanout.tunnels.close()
         await end_tasks(self._tasks)
+        await self.authority.close()
         await self.tending.close()
         await self.ceremonies.close()
         await self.witnesses.finish()

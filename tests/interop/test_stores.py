@@ -11,19 +11,13 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_coordinator.storage.objects import open_objects, stored
-from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import UnavailableError
 from keyquorum_local.cluster import Cluster
 from tests.support import forked
 from tests.support.cluster import Running, eventually, lay_out
-from tests.support.keys.live_cluster import scene, upgraded_cluster
 from tests.support.outside.programs import free_port, running
-from tests.support.restores.data import _destroy, moved, restore, stored_epoch
 from tests.support.software import write
-
-__all__ = ["moved", "scene", "upgraded_cluster"]
 
 SECRET = "testsecret123testsecret123"
 KEY = base64.b64encode(SECRET.encode()).decode()
@@ -101,22 +95,6 @@ async def test_a_missing_object_differs_from_a_missing_bucket(scheme):
     assert re.search("NoSuchBucket|ContainerNotFound", await failure(f"{scheme}://bukket/kq"))
 
 
-async def test_a_rewrapped_header_comes_back_from_the_bucket(scheme, scene, moved):
-    objects, header = open_objects(f"{scheme}://bucket/kq"), DataSetHeader.open((moved.copies / "3").read_bytes())
-    (moved.copies / "3").unlink()
-    await _destroy(scene, 2)
-    await restore(scene, moved)
-    copies = HeaderCopies(scene.running.server.database, objects)
-    objects.put(f"headers/{moved.digest}/2", b"earlier")
-    await copies.keep(header)
-    await copies.forget_before(header)
-    assert objects.paths("headers") == [f"headers/{moved.digest}/3"]
-    assert await copies.recover(scene.running.server._check_copy)
-    assert await stored_epoch(scene, moved) == 3
-    await copies.remove(moved.digest)
-    assert objects.paths("headers") == []
-
-
 async def test_errors_keep_their_cause(scheme, monkeypatch):
     prefix, url = {"s3": "AWS", "az": "AZURE"}[scheme], f"{scheme}://bucket/kq"
     with monkeypatch.context() as patch:
@@ -155,7 +133,8 @@ def test_a_job_waits_while_the_bucket_is_misspelt(scheme, tmp_path):
         restart("bucket", "bukket")
         eventually(lambda: "the bucket is missing" in str(client.status().findings), "a finding", 90)
         cluster.start([cluster.worker])
-        eventually(lambda: "the bucket is missing" in client.job(job.id).waits_for, "the job says why it waits", 90)
+        with pytest.raises(UnavailableError, match=r"NoSuchBucket|ContainerNotFound"):
+            client.job(job.id)
         restart("bukket", "bucket")
         assert (client.wait(job.id, timeout=120), b"".join(client.logs(job.id))) == ("completed", b"patients")
         client.data_remove("cohort")

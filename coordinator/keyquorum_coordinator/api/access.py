@@ -52,7 +52,9 @@ from keyquorum_coordinator.keys.epochs import is_retired
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.storage.records import Records
 from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
 from keyquorum_core.datasets import deletion
 from keyquorum_core.datasets.review import is_held
@@ -118,6 +120,7 @@ class JobRequests:
         *,
         jobs: JobStore,
         artifacts: ArtifactStore,
+        records: Records,
         releases: Releases,
         retention: Retention,
         ceremonies: Ceremonies,
@@ -137,6 +140,7 @@ class JobRequests:
     ) -> None:
         self.jobs = jobs
         self.artifacts = artifacts
+        self.records = records
         self.releases = releases
         self.retention = retention
         self.ceremonies = ceremonies
@@ -280,10 +284,23 @@ class JobRequests:
         try:
             manifest = facts_of(await self.owned(peer, job_id)).manifest
         except StateError:  # the job may be deleted already
+            await self.records.save_if_changed(things.JOB, job_id)
             return False
         _require_within_limits(peer, manifest)  # a member could delete results that it may no longer read
         await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer, manifest.owner_identity)
-        return await self.retention.delete(peer.name, job_id)
+        is_deleted = await self.retention.delete(peer.name, job_id)
+        await self.records.save(things.JOB, job_id)
+        return is_deleted
+
+    async def cancel(self, peer: Peer, job_id: str, why: str) -> StoredJob:
+        """As :meth:`JobStore.cancel`."""
+        await self.owned(peer, job_id)
+        return await self._saved(await self.jobs.cancel(job_id, why))
+
+    async def _saved(self, job: StoredJob) -> StoredJob:
+        """The job, once its state would outlast the database."""
+        await self.records.save(things.JOB, job.job_id)
+        return job
 
     def waits_for(self, jobs: Sequence[StoredJob]) -> dict[str, str]:
         """The reason why each job is waiting. Jobs that run or have ended are left out."""
@@ -329,7 +346,7 @@ class JobRequests:
         job = await self.owned(peer, job_id)
         # A job without an opening has an empty one. A delegate could make a colleague's job ready with no signature.
         if opening and job.opening == opening:
-            return await self.jobs.commit(job_id, opening)
+            return await self._saved(await self.jobs.commit(job_id, opening))
         small = {"bundle": bundle} if bundle else {}
         check = self._write_right(peer, job, "bundle").check if bundle else None
         state = states_of(job_id, small).get("bundle") or await self.artifacts.state(job_id, "bundle")
@@ -342,7 +359,7 @@ class JobRequests:
         async def change(record: Also) -> StoredJob:
             return await self.dispatcher.commit(job, opening, _all_of(check, record), bundle)
 
-        return await store_with(self.artifacts, job_id, small, change)
+        return await self._saved(await store_with(self.artifacts, job_id, small, change))
 
     async def watch(self, peer: Peer, job_id: str, after: int) -> AsyncGenerator[StoredJobEvent]:
         """Events after number ``after`` until the job has ended. Raises ``UNAVAILABLE`` when the coordinator stops."""
@@ -394,7 +411,11 @@ class JobRequests:
                 actual=job.state,
                 next_step="Watch the job until it has ended",
             )
-        proven, artifacts = await asyncio.gather(self._proven(job, record), read_small(self.artifacts, places))
+        # The owner can be faster than the worker's call that saves the result.
+        saved = self.records.save_if_changed(things.JOB, job_id) if job.statement else asyncio.sleep(0)
+        proven, artifacts, _ = await asyncio.gather(
+            self._proven(job, record), read_small(self.artifacts, places), saved
+        )
         return proven, decisions, artifacts
 
     async def release_of(self, peer: Peer, job_id: str) -> _Outcome:
@@ -594,6 +615,7 @@ class JobRequests:
         job = await self.jobs.held(job_id, peer.name)
         if job.cancelling:  # the lease is not renewed, also if the worker ignores the cancellation
             raise StateError(Reason.STATE, f"job {job_id} was cancelled")
+        await self.retention.refuse_ended(job_id)
         ranks: tuple[str, ...] = ()
         if facts_of(job).manifest.options.nodes > 1:
             job, ranks = await self.ranks.asking(job_id, peer.name, evidence)
@@ -632,7 +654,7 @@ class JobRequests:
             lambda database: (load_job(database, job_id), load_release(database, job_id))
         )
         if job.worker == peer.name and job.state in FINAL and job.statement == statement:
-            return job
+            return await self._saved(job)
         if facts_of(job).manifest.options.nodes == 1:
             if not statement and job.worker != peer.name and self.dispatcher.workers.hear(peer.name).returned == job_id:
                 return job
@@ -689,7 +711,7 @@ class JobRequests:
                 job_id, worker, state, statement, failure or error, said.worker, detail, more.passed, also, job.seat
             )
 
-        return await store_with(self.artifacts, job_id, more.artifacts, change)
+        return await self._saved(await store_with(self.artifacts, job_id, more.artifacts, change))
 
     async def report(
         self,

@@ -5,6 +5,7 @@ Custodians judge every signature themselves. These checks guard what only the co
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final
 
@@ -30,7 +31,11 @@ _OWN_BUSINESS: Final = (
 class Acting:
     """The guard's hook."""
 
-    def __init__(self, heirs: Heirs, delegates: Delegates) -> None:
+    def __init__(
+        self, heirs: Heirs, delegates: Delegates, admit: Callable[[str], Awaitable[None]] | None = None
+    ) -> None:
+        """``admit`` gets each method first, and raises while the database would answer it wrongly."""
+        self._admit = admit
         self._delegates = delegates
         self._heirs = heirs
 
@@ -40,6 +45,8 @@ class Acting:
 
         Raises :class:`RefusedError` (``UNKNOWN_OWNER``), and ``NO_QUORUM``.
         """
+        if self._admit is not None:
+            await self._admit(method)
         if peer.role not in ("owner", WORKLOAD) or method.startswith(_OWN_BUSINESS[0]):
             return peer
         if peer.role == WORKLOAD:

@@ -15,6 +15,7 @@ from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
+from keyquorum_coordinator.storage import things
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, check, within
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -66,7 +67,9 @@ class AgentsService(rpc.ServicesServicer):
             await job_requests.denials.of_submission(request.manifest, peer.name, error)
             raise
         await job_requests.outbox.append(request_id(JobSubmitted.TYPE, new.job_id), new.leaf.to_bytes())
-        return await self._database.write(partial(services.add, new, name, request, self._now()))
+        created = await self._database.write(partial(services.add, new, name, request, self._now()))
+        await job_requests.records.save(things.SERVICE, new.job_id)
+        return created
 
     async def List(self, request: pb.ListServicesRequest, context: _Context) -> pb.ListServicesResponse:
         within(request.after, "number of a service")
@@ -75,7 +78,9 @@ class AgentsService(rpc.ServicesServicer):
     async def Scale(self, request: pb.ScaleServiceRequest, context: _Context) -> pb.StoredService:
         await self._job_requests.withdrawals.check_owner(await self._owner_of(request.service_id, context))
         change = partial(services.scale, peer_of(context).name, request.service_id, request.replicas, self._now())
-        return await self._database.write(change)
+        scaled = await self._database.write(change)
+        await self._job_requests.records.save(things.SERVICE, request.service_id)
+        return scaled
 
     async def Revoke(self, request: pb.RevokeServiceRequest, context: _Context) -> RevokeGrantResponse:
         owner = await self._owner_of(request.service_id, context)
@@ -85,7 +90,9 @@ class AgentsService(rpc.ServicesServicer):
             raise RefusedError(Reason.DIGEST, "the owner has signed another revocation", actual=signed.grant_id)
         await self._job_requests.withdrawals.check_signer(owner)
         await self._database.write(partial(services.revoke, peer_of(context).name, request.service_id))
-        return await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request.signed)
+        answer = await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request.signed)
+        await self._job_requests.records.save(things.SERVICE, request.service_id)
+        return answer
 
     async def Fetch(self, request: pb.FetchServiceRequest, context: _Context) -> pb.FetchServiceResponse:
         job = await self._job(request.service, context)

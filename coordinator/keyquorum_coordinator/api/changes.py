@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,7 +12,6 @@ from typing import Any, Final
 from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import catalogue
-from keyquorum_coordinator.jobs import ended
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.ledger.approval_requests import approval_requests
 from keyquorum_coordinator.ledger.changes import Changes
@@ -23,7 +21,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, only_the_teams_key
-from keyquorum_core.changes.owners import DataSetValue, Notice, ServiceValue, Withdrawal, open_owners
+from keyquorum_core.changes.owners import DataSetValue, Notice, ServiceValue, open_owners
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import DataSetHeader
@@ -69,13 +67,12 @@ class ChangesService(rpc.ChangesServicer):
         self._delegated = delegated
         self._outlook = outlook
         self._withdrawals = withdrawals
-        self._check_signer = withdrawals.check_known_signer
+        self._check_signer = withdrawals.check_signer
         self._noticed = noticed
         self._changes = changes
         self._fanout = fanout
         self._database = database
         self._clock = clock
-        self._started = clock()
 
     async def Enter(self, request: pb.EnterChangeRequest, context: _Context) -> pb.StateResponse:
         self._changes.require_deciding()
@@ -117,53 +114,15 @@ class ChangesService(rpc.ChangesServicer):
             peer.delegation.require_name(value.name)
             await self._require_covered(peer.delegation, value)
         await self._check_signer(value.identity, value.signer)
-        if isinstance(value, Withdrawal) and await self._is_valid(value):
-            is_old = bool(value.service) and await self._was_entered(change)
-            await self._database.write(partial(ended.withdraw, value, change.digest, is_old=is_old))
-        is_new = isinstance(value, DataSetValue) and await self._database.read(partial(ended.is_unseen, change.digest))
-        is_new = is_new and not await self._was_entered(change)
         answer = await self._enter(request, question)
+        await self._withdrawals.authority.current()  # the caller's next list must show what this change has ended
         if isinstance(value, Delegations):
             self._delegated(value.owner)
         if isinstance(value, Approval) and not value.refusal:
             self._approved()
         if isinstance(value, Notice):
             self._noticed()
-        if isinstance(value, DataSetValue):
-            statements = await asyncio.to_thread(self._changes.verified, question, answer)
-            # A thief of the TLS key could send an old removal again, and so end later grants.
-            if statements.confirmation(change.digest).applied and (is_new or await self._is_newest(value, change)):
-                row = await self._changes.contents.find(change.replaces) if change.replaces else None
-                before = None if row is None else DataSetValue.of(row.content)
-                await self._database.write(partial(ended.replace_grants, before, value, int(self._clock())))
         return answer
-
-    async def _was_entered(self, change: Bulletin) -> bool:
-        """Whether a quorum has a change from before this coordinator's start. A restored database can lack it."""
-        if change.issued_at > self._started:
-            return False
-        question = Question(secrets.token_hex(16), changes=(change.digest,))
-        answer = await self._changes.ask(question, urgent=True)
-        statements = await asyncio.to_thread(self._changes.verified, question, answer)
-        return statements.confirmation(change.digest).applied
-
-    async def _is_newest(self, value: DataSetValue, change: Bulletin) -> bool:
-        """False if that is in doubt."""
-        question = Question(secrets.token_hex(16), (value.topic.tag,))
-        statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
-        with suppress(KeyquorumError):
-            return statements.newest(value.topic).digest == change.digest
-        return False
-
-    async def _is_valid(self, value: Withdrawal) -> bool:
-        """A withdrawal needs no predecessor, so only its signer matters. False if that is in doubt."""
-        try:
-            await self._withdrawals.check_signer(value.identity, value.signer)
-        except KeyquorumError as error:
-            if error.reason is not Reason.NO_QUORUM:
-                raise
-            return False
-        return True
 
     async def _require_covered(self, delegation: Delegation, value: DataSetValue) -> None:
         """The ledger knows neither key nor classification of the data set that has this name."""

@@ -12,19 +12,21 @@ from weakref import WeakValueDictionary
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.data.blocks import Blocks
-from keyquorum_coordinator.data.header_copies import HeaderCopies
 from keyquorum_coordinator.jobs import services
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.releasing.grants import may_decrypt
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.legacy.header_copies import delete_header_copies
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.objects import ObjectStorage
+from keyquorum_coordinator.storage.records import Records
 from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
 from keyquorum_runtime.blocks.layout import SAME_HOST, Layout
@@ -46,6 +48,7 @@ class DataStoreService(rpc.DataStoreServicer):
         config: CoordinatorConfig,
         jobs: JobStore,
         objects: ObjectStorage,
+        records: Records,
         withdrawals: Withdrawals,
         check_epoch: Callable[[DataSetHeader], Awaitable[None]],
         clock: Callable[[], float],
@@ -56,7 +59,7 @@ class DataStoreService(rpc.DataStoreServicer):
         self._jobs = jobs
         self._database = jobs.database
         self._objects = objects
-        self._copies = HeaderCopies(jobs.database, objects)
+        self._records = records
         self._clock = clock
         self._writing: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
@@ -83,32 +86,18 @@ class DataStoreService(rpc.DataStoreServicer):
         announce = partial(
             catalogue.announce, header, quota, int(self._clock()), replaces=request.replaces, unfinished=UNFINISHED
         )
-        lost = await self._lost(header.digest, context)
-        if lost is not None and lost.encoded != header.encoded:  # its entry would hide the copy
-            if not may_replace:
-                raise catalogue.may_not_replace(header)
-            # A member could enter it under a key within its limits, and then remove it.
-            if lost.key_id != header.key_id:
-                raise StateError(
-                    Reason.EXISTS,
-                    f"the object store has {about.name} under another key",
-                    expected=lost.key_id,
-                    actual=header.key_id,
-                    next_step=f"To replace it, first run `keyquorum data remove --force {header.digest}`.",
-                )
-            await self._withdrawals.check_signer(header.signer, sure=True)
-        # The copy goes first: an owner that sees the new header no longer has the old epoch kept.
-        would_replace = partial(catalogue.would_replace, header, request.replaces, lost=lost)
-        if is_copied := may_replace and await self._database.read(would_replace):
+        is_replacing = may_replace and await self._database.read(
+            partial(catalogue.would_replace, header, request.replaces)
+        )
+        if is_replacing:
             await self._withdrawals.check_signer(header.signer, sure=True)  # an heir can have retired too
             # A thief of the TLS key could send the header of an old file, which no longer opens.
             await self._check_epoch(header)
-            await self._database.read(partial(catalogue.check_room, header, quota))
-            await self._copies.keep(header)
         entry = await self._database.write(partial(announce, may_replace=may_replace))
-        if is_copied:
+        await self._records.save(things.DATA_SET, header.digest)
+        if is_replacing:
             with suppress(UnavailableError):  # the rewrap is done; the next one deletes them
-                await self._copies.forget_before(header)
+                await delete_header_copies(self._objects, header.digest)
         return entry
 
     async def _may_still_store(self, header: DataSetHeader) -> bool:
@@ -142,30 +131,11 @@ class DataStoreService(rpc.DataStoreServicer):
             await self._database.write(partial(catalogue.unname, other.digest))
 
     async def Get(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
-        try:
-            return await self._entry(request.name, context)
-        except StateError:
-            # After a restore, the owner's own file can be under an erased epoch. Its push then enters the copy.
-            if (lost := await self._lost(request.name, context)) is None:
-                raise
-            return pb.StoredDataSet(header=lost.encoded)
-
-    async def _lost(self, digest: str, context: Context) -> DataSetHeader | None:
-        """The newest copy of a header of the caller, if the database lacks its data set."""
-        if not SHA256_HEX.fullmatch(digest):
-            return None
-        with suppress(StateError):
-            await self._entry(digest, context)
-            return None
-        try:
-            copy = await self._copies.newest(digest)
-            if copy is not None and copy.description.owner == peer_of(context).name:
-                await self._withdrawals.check_sealer(copy)
-                return copy
-        except KeyquorumError as error:
-            if isinstance(error, UnavailableError):  # there may be a good copy
-                raise
-        return None
+        entry = await self._entry(request.name, context)
+        # An owner that sees a rewrapped header no longer has the earlier epoch kept.
+        header = await asyncio.to_thread(DataSetHeader.open, entry.header)
+        await self._records.save_if_changed(things.DATA_SET, header.digest)
+        return entry
 
     async def _entry(self, name: str, context: Context) -> pb.StoredDataSet:
         return await self._database.read(partial(catalogue.find, peer_of(context).name, name))
@@ -182,7 +152,7 @@ class DataStoreService(rpc.DataStoreServicer):
         blocks = await (self._own(block.data_set, context) if request.write else self._readable(block, context))
         if request.write:
             is_complete, root = await self._writable(block, blocks, context)
-            # After a restore, a thief of the TLS key could enter a whole data set as an incomplete one.
+            # A data set can be whole before `Complete`, and its owner can have deleted its own file.
             if is_complete or await blocks.has_list(root):
                 return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
         named = [(each.index, each.digest) for each in (block, *request.also)]
@@ -220,12 +190,14 @@ class DataStoreService(rpc.DataStoreServicer):
         blocks = await self._own(header.digest, context)
         await blocks.check_complete(bytes.fromhex(header.description.body_sha256))
         await self._database.write(partial(catalogue.mark, header.digest, True))
+        await self._records.save(things.DATA_SET, header.digest)
         return await self._entry(request.name, context)
 
     async def Remove(self, request: pb.DataSetName, context: Context) -> pb.RemoveDataSetResponse:
-        lost = await self._lost(request.name, context)
-        blocks = await self._own(request.name, context, lost)
-        header = lost or await self._header(peer_of(context).name, blocks.layout.data_set)
+        if SHA256_HEX.fullmatch(request.name):  # a removal that is repeated can lack only its record
+            await self._records.save_if_changed(things.DATA_SET, request.name)
+        blocks = await self._own(request.name, context)
+        header = await self._header(peer_of(context).name, blocks.layout.data_set)
         about = header.description
         await self._withdrawals.check_deletion(
             request.deletion, DATA_SET, header.digest, peer_of(context), about.owner_identity
@@ -233,8 +205,9 @@ class DataStoreService(rpc.DataStoreServicer):
         # The entry goes last, so that an interrupted removal can be repeated.
         await self._database.write(partial(catalogue.mark, blocks.layout.data_set, False))
         await blocks.remove()
-        await self._copies.remove(header.digest)
+        await delete_header_copies(self._objects, header.digest)
         await self._database.write(partial(catalogue.forget, blocks.layout.data_set))
+        await self._records.save(things.DATA_SET, header.digest)
         return pb.RemoveDataSetResponse()
 
     async def _header(self, owner: str, name: str) -> DataSetHeader:
@@ -253,25 +226,19 @@ class DataStoreService(rpc.DataStoreServicer):
             await blocks.require_listed(block.index, block.digest, root)
         return stored.complete, root
 
-    async def _own(self, name: str, context: Context, lost: DataSetHeader | None = None) -> Blocks:
+    async def _own(self, name: str, context: Context) -> Blocks:
         peer = peer_of(context)
         if peer.role != "owner":
             raise RefusedError(Reason.ROLE, "only its owner may write a data set", expected="owner", actual=peer.role)
         if peer.delegation is not None:
             peer.delegation.require_action(STORE)
-        return await self._blocks(peer.name, name, context, lost)
+        return await self._blocks(peer.name, name, context)
 
-    async def _blocks(
-        self, owner: str | None, name: str, context: Context, lost: DataSetHeader | None = None
-    ) -> Blocks:
+    async def _blocks(self, owner: str | None, name: str, context: Context) -> Blocks:
         """The only way to a data set's blocks, so that no call can forget a delegate's limits."""
-        if lost is None:
-            layout = await self._database.read(partial(catalogue.layout_of, owner, name))
-        else:
-            layout = Layout(lost.digest, lost.description.body_size, lost.description.block_hash)
+        layout = await self._database.read(partial(catalogue.layout_of, owner, name))
         if (delegation := peer_of(context).delegation) is not None:
-            header = await self._database.read(partial(catalogue.header_of, layout.data_set)) if lost is None else lost
-            delegation.require_data(header)
+            delegation.require_data(await self._database.read(partial(catalogue.header_of, layout.data_set)))
         return Blocks(self._objects, layout)
 
     async def _readable(self, block: pb.BlockName, context: Context) -> Blocks:

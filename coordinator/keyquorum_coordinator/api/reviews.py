@@ -19,10 +19,12 @@ from keyquorum_coordinator.api.messages import outcome_message
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.stored.held import decisions_for, lock_of
 from keyquorum_coordinator.jobs.stored.states import FINAL
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_coordinator.storage.review_tables import HeldRow, MailboxRow, RequestRow
+from keyquorum_coordinator.storage.things import Kind
 from keyquorum_core.datasets.request import PART_BYTES, REQUEST_SECONDS, GrantRequest, Mailbox
 from keyquorum_core.datasets.review import Decision
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
@@ -74,7 +76,7 @@ class ReviewsService(rpc.ReviewsServicer):
         if is_other and self._job_requests.fanout.roster.cluster_id and not await heirs.has_name(me, signer):
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the signer of this key is not {me}", actual=signer)
         row = MailboxRow(owner=me, envelope=request.envelope)
-        await self._database.write(lambda session: session.merge(row))
+        await self._change(things.MAILBOX, me, lambda session: session.merge(row))
         return pb.ReviewDone()
 
     async def GetMailbox(self, request: pb.ReviewId, context: _Context) -> pb.ReviewDocument:
@@ -109,7 +111,7 @@ class ReviewsService(rpc.ReviewsServicer):
             row.size, row.stored, row.decision, row.not_after = asked.code_size, 0, b"", now + REQUEST_SECONDS
             session.add(row)
 
-        await self._database.write(enter)
+        await self._change(things.REQUEST, asked.id, enter)
         return pb.ReviewDone()
 
     async def WritePart(self, request: pb.ReviewPart, context: _Context) -> pb.ReviewDone:
@@ -117,13 +119,15 @@ class ReviewsService(rpc.ReviewsServicer):
         if row is None or row.decision:
             raise _missing()
         if request.offset < row.stored:  # a repeated call
+            await self._job_requests.records.save_if_changed(things.REQUEST, request.id)
             return pb.ReviewDone()
         size = min(PART_BYTES, row.size - row.stored)
         if request.offset != row.stored or len(request.data) != size or not size:
             raise MalformedError(Reason.MALFORMED, "this is not the next part", expected=f"{size} at {row.stored}")
         await stored(self._objects.put, f"requests/{request.id}/{request.offset}", request.data)
         same = update(RequestRow).filter_by(request_id=request.id, stored=request.offset)
-        await self._database.write(lambda session: session.execute(same.values(stored=request.offset + size)))
+        further = same.values(stored=request.offset + size)
+        await self._change(things.REQUEST, request.id, lambda session: session.execute(further))
         if await self._request(request.id) is None:  # it was withdrawn meanwhile, so no quota counts this part
             await self._remove(request.id)
         return pb.ReviewDone()
@@ -207,7 +211,8 @@ class ReviewsService(rpc.ReviewsServicer):
             )
         if row is not None:
             await stored(self._objects.clear, f"requests/{request.id}")
-        await self._database.write(lambda session: session.execute(table.values(decision=envelope)))
+        kind = things.JOB if row is None else things.REQUEST
+        await self._change(kind, request.id, lambda session: session.execute(table.values(decision=envelope)))
         return pb.ReviewDone()
 
     async def _request(self, request_id: str, **party: str) -> RequestRow | None:
@@ -225,4 +230,13 @@ class ReviewsService(rpc.ReviewsServicer):
 
     async def _remove(self, request_id: str) -> None:
         await stored(self._objects.clear, f"requests/{request_id}")
-        await self._database.write(lambda session: session.execute(delete(RequestRow).filter_by(request_id=request_id)))
+        removal = delete(RequestRow).filter_by(request_id=request_id)
+        await self._change(things.REQUEST, request_id, lambda session: session.execute(removal))
+
+    async def _change(self, kind: Kind, own_id: str, work: Callable[[Session], object]) -> None:
+        def change(session: Session) -> None:
+            work(session)
+            things.changed(session, kind, own_id)
+
+        await self._database.write(change)
+        await self._job_requests.records.save(kind, own_id)

@@ -8,6 +8,7 @@ from keyquorum_coordinator.api.access import JobRequests
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
+from keyquorum_coordinator.storage import things
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check, within
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_protos.v1 import sealing_pb2 as pb
@@ -47,7 +48,9 @@ class SealingService(rpc.SealingServicer):
         return pb.GetJobDataResponse(data=await self._grants.inputs(facts_of(job).manifest))
 
     async def AddGrant(self, request: pb.AddGrantRequest, context: _Context) -> pb.AddGrantResponse:
-        await self._grants.add(peer_of(context).name, request.grant, self._job_requests.withdrawals.check_signer)
+        check_signer = self._job_requests.withdrawals.check_signer
+        grant_id = await self._grants.add(peer_of(context).name, request.grant, check_signer)
+        await self._job_requests.records.save(things.GRANT, grant_id)
         return pb.AddGrantResponse()
 
     async def ListGrants(self, request: pb.ListGrantsRequest, context: _Context) -> pb.ListGrantsResponse:
@@ -62,4 +65,6 @@ class SealingService(rpc.SealingServicer):
             GrantRevocation.open(request.revocation, owner)
             await self._job_requests.withdrawals.check_signer(owner)
         await self._grants.revoke(caller, grant_id)
-        return await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request)
+        answer = await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request)
+        await self._job_requests.records.save(things.GRANT, grant_id)
+        return answer

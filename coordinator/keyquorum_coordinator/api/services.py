@@ -282,8 +282,7 @@ class JobsService(rpc.JobsServicer):
                 yield event_message(event)
 
     async def Cancel(self, request: pb.CancelJobRequest, context: Context) -> pb.Job:
-        job = await self._job_requests.owned(peer_of(context), request.job_id)
-        return job_message(await self._job_requests.jobs.cancel(job.job_id, request.why))
+        return job_message(await self._job_requests.cancel(peer_of(context), request.job_id, request.why))
 
     async def Delete(self, request: pb.GetJobRequest, context: Context) -> pb.DeleteJobResponse:
         return pb.DeleteJobResponse(

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from sqlalchemy import delete, update
+from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import CeremonyProgress, Driver, is_refusal, parse
 from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import NoticeRow
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
 from keyquorum_core.ceremony.destroy import (
@@ -152,6 +153,8 @@ class Destroying(Driver):
 
 def mark_destroyed(session: Session, key_id: str, epoch: int, now: int) -> None:
     session.execute(update(KeyRow).filter_by(key_id=key_id, epoch=epoch).values(state="destroyed", ended_at=now))
+    for ceremony_id in session.scalars(select(KeyRow.ceremony_id).filter_by(key_id=key_id, epoch=epoch)).all():
+        things.changed(session, things.EPOCH, ceremony_id)
     session.execute(delete(StaleRow).filter_by(key_id=key_id, epoch=epoch))
     session.execute(delete(NoticeRow).filter_by(key_id=key_id, epoch=epoch))
 

@@ -2,7 +2,6 @@
 
 - ``catalogue``: the names and headers of stored data sets
 - ``kept_headers``: earlier headers that services and jobs still need
-- ``header_copies``: rewrapped headers that outlast a restore of the database
 - ``blocks``: their ciphertext in the object store
 - ``uses``: the jobs, services and grants that a change could stop
 - ``notices``: passes on to custodians which files depend on an epoch

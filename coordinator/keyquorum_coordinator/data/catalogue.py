@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from functools import cache, partial
 from typing import Final
 
-from sqlalchemy import ColumnElement, delete, func, select, true, update
+from sqlalchemy import ColumnElement, func, select, true, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import kept_headers
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import KeyRow
-from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
+from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -20,19 +20,16 @@ from keyquorum_runtime.blocks.layout import Layout
 
 __all__ = [
     "announce",
-    "check_room",
     "find",
     "forget",
     "header_of",
+    "is_taken",
     "layout_of",
     "mark",
-    "may_not_replace",
     "named",
     "needs_epoch",
     "page",
-    "recover",
     "services_under_epochs",
-    "stranded",
     "under_epochs",
     "unname",
     "would_replace",
@@ -61,12 +58,13 @@ def announce(
     row = session.scalar(select(DataSetRow).filter_by(owner=about.owner, name=about.name))
     if row is None and (row := session.get(DataSetRow, header.digest)) is not None:
         row.name = about.name
+        things.changed(session, things.DATA_SET, row.digest)
     _check_same(header, row)
     if row is not None and not _is_later(header, row, replaces):
         return _message(row)
     # With a TLS key of the team, a former member could overwrite the only copy of the data's key.
     if row is not None and not may_replace and row.header != header.encoded:
-        raise may_not_replace(header)
+        raise _may_not_replace(header)
     _check_epoch(session, header)
     if row is None:
         _check_quota(session, about.owner, about.body_size, quota)
@@ -82,15 +80,8 @@ def announce(
         kept_headers.keep(row, header.epoch, unfinished, session)
     row.key_id, row.epoch, row.header = header.key_id, header.epoch, header.encoded
     session.add(row)
+    things.changed(session, things.DATA_SET, row.digest)
     return _message(row)
-
-
-def check_room(header: DataSetHeader, quota: int, session: Session) -> None:
-    """Raises ``EXISTS`` and ``QUOTA`` as :func:`announce`, but changes nothing."""
-    about = header.description
-    _check_same(header, session.scalar(select(DataSetRow).filter_by(owner=about.owner, name=about.name)))
-    if session.get(DataSetRow, header.digest) is None:
-        _check_quota(session, about.owner, about.body_size, quota)
 
 
 def _check_same(header: DataSetHeader, row: DataSetRow | None) -> None:
@@ -105,7 +96,7 @@ def _check_same(header: DataSetHeader, row: DataSetRow | None) -> None:
         )
 
 
-def may_not_replace(header: DataSetHeader) -> RefusedError:
+def _may_not_replace(header: DataSetHeader) -> RefusedError:
     name = header.description.name
     return RefusedError(
         Reason.DELEGATION,
@@ -115,13 +106,9 @@ def may_not_replace(header: DataSetHeader) -> RefusedError:
     )
 
 
-def would_replace(header: DataSetHeader, replaces: bool, session: Session, lost: DataSetHeader | None = None) -> bool:
-    """Whether :func:`announce` would put this header in place of another. Raises ``EPOCH`` and ``KEY_STATE``.
-
-    ``lost`` is the object store's copy, if the database lacks the data set."""
+def would_replace(header: DataSetHeader, replaces: bool, session: Session) -> bool:
+    """Whether :func:`announce` would put this header in place of another. Raises ``EPOCH`` and ``KEY_STATE``."""
     row = session.get(DataSetRow, header.digest)
-    if row is None and lost is not None:
-        row = DataSetRow(key_id=lost.key_id, epoch=lost.epoch, header=lost.encoded)
     if row is None or row.key_id != header.key_id or row.header == header.encoded:
         return False
     if is_later := _is_later(header, row, replaces):
@@ -131,24 +118,6 @@ def would_replace(header: DataSetHeader, replaces: bool, session: Session, lost:
 
 def _is_later(header: DataSetHeader, row: DataSetRow, replaces: bool) -> bool:
     return header.epoch > row.epoch or (header.epoch == row.epoch and replaces)
-
-
-def stranded(session: Session) -> list[tuple[str, int]]:
-    """Digest and epoch of the data sets whose epochs may be erased."""
-    is_erased = cache(partial(kept_headers.may_be_erased, session=session))
-    rows = session.execute(select(DataSetRow.digest, DataSetRow.key_id, DataSetRow.epoch))
-    return [(digest, epoch) for digest, key_id, epoch in rows if is_erased(key_id, epoch)]
-
-
-def recover(digest: str, erased: int, header: DataSetHeader, session: Session) -> None:
-    """Replace the header of an erased epoch by a later one. Raises ``STATE``, ``EPOCH`` and ``KEY_STATE``."""
-    row = session.get(DataSetRow, digest)
-    if row is None or header.digest != digest or not would_replace(header, False, session):
-        raise StateError(Reason.STATE, "this is no later header of the data set")
-    # The object store could delay a false copy until the owner has pushed a header that works.
-    if row.epoch != erased:
-        raise StateError(Reason.STATE, "the data set has another header now")
-    row.epoch, row.header = header.epoch, header.encoded
 
 
 def _check_epoch(session: Session, header: DataSetHeader) -> None:
@@ -217,6 +186,11 @@ def page(owner: str, after: str, session: Session) -> pb.ListDataSetsResponse:
 
 def mark(digest: str, complete: bool, session: Session) -> None:
     session.execute(update(DataSetRow).filter_by(digest=digest).values(complete=complete))
+    things.changed(session, things.DATA_SET, digest)
+
+
+def is_taken(owner: str, name: str, session: Session) -> bool:
+    return session.scalar(select(DataSetRow.digest).filter_by(owner=owner, name=name)) is not None
 
 
 def unname(digest: str, session: Session) -> None:
@@ -228,11 +202,11 @@ def unname(digest: str, session: Session) -> None:
         row = session.scalar(select(DataSetRow).filter_by(owner=row.owner, name=row.digest))
     for each in reversed(chain):
         session.execute(update(DataSetRow).filter_by(digest=each).values(name=each))
+        things.changed(session, things.DATA_SET, each)
 
 
 def forget(digest: str, session: Session) -> None:
-    session.execute(delete(DataSetRow).filter_by(digest=digest))
-    session.execute(delete(ServiceHeaderRow).filter_by(digest=digest))
+    things.delete_all(session, things.DATA_SET, DataSetRow.digest == digest)
 
 
 def needs_epoch(key_id: str, epoch: int, session: Session) -> bool:

@@ -5,12 +5,14 @@ Only the custodians of its own epoch answer an agent or a worker. They may be no
 from __future__ import annotations
 
 from collections import Counter
-from functools import cache
+from collections.abc import Sequence
+from functools import cache, partial
 from typing import Final
 
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import CeremonyRow, Database, JobRow, KeyRow
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
@@ -20,7 +22,7 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import peek_request
 
-__all__ = ["erasures", "find", "forget_ended", "keep", "may_be_erased"]
+__all__ = ["erasures", "find", "forget", "forget_ended", "keep", "may_be_erased"]
 
 # After the others have erased, a liar can withhold its receipt or have the ceremony abandoned.
 _CONSENTED: Final = (CeremonyRow.kind == "destroy") & (CeremonyRow.present != "")
@@ -112,5 +114,12 @@ async def forget_ended(database: Database, unfinished: tuple[str, ...]) -> None:
     state = select(JobRow.state).filter_by(job_id=ServiceHeaderRow.service_id).scalar_subquery()
     some = select(ServiceHeaderRow.service_id).where(state.not_in(unfinished)).limit(500)
     if ended := await database.read(lambda session: session.scalars(some).all()):
-        query = delete(ServiceHeaderRow).where(ServiceHeaderRow.service_id.in_(ended))
-        await database.write(lambda session: session.execute(query))
+        await database.write(partial(forget, ended))
+
+
+def forget(users: Sequence[str], session: Session) -> None:
+    """Delete the headers that are kept for these jobs or services."""
+    theirs = ServiceHeaderRow.service_id.in_(users)
+    for digest in session.scalars(select(ServiceHeaderRow.digest).where(theirs).distinct()).all():
+        things.changed(session, things.DATA_SET, digest)
+    session.execute(delete(ServiceHeaderRow).where(theirs))

@@ -8,8 +8,7 @@
 - ``telemetry``: encrypted reports of workers
 - ``policy``: this coordinator's own Cedar policies
 - ``revocations``: ends what operators have revoked
-- ``ended``: marks the grants and services that an owner has ended
-- ``missed_ends``: does that after a restore, for what the backup lacks
+- ``ended``: marks the grants and services that the ledger has ended
 - ``stored``: what the coordinator keeps about a job: its row, states and artifacts
 - ``dispatching``: chooses a worker for each job
 - ``releasing``: asks the custodians for a job's keys, and records it

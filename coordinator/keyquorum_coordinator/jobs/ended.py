@@ -1,72 +1,93 @@
-"""Marks the grants and services that an owner's change ends, so that the coordinator stops offering them.
+"""Marks the grants and services that the ledger has ended, so that the coordinator stops offering them.
 
-Custodians refuse them whatever these marks say. Each function is one transaction.
+Custodians refuse them whatever these marks say. An end never leaves the ledger. So the result is the same whether a row
+or its end comes first. Call each function inside a transaction.
 """
 
 from __future__ import annotations
 
-from sqlalchemy import select
+from sqlalchemy import ColumnElement, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs import services
-from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceRow
-from keyquorum_core.changes.owners import DataSetValue, Withdrawal
+from keyquorum_core.changes.owners import (
+    DataSetValue,
+    ServiceValue,
+    Withdrawal,
+    data_set_topic,
+    ended,
+    granted,
+    replaced,
+    withdrawn,
+)
+from keyquorum_core.changes.state import Effect, State
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.job.service import revocation_id
-from keyquorum_core.release.key_request import peek_request
+from keyquorum_core.job.manifest import peek_manifest
+from keyquorum_core.job.service import revocation_id_of
 
-__all__ = ["is_unseen", "replace_grants", "withdraw"]
-
-
-def is_unseen(digest: str, session: Session) -> bool:
-    """Whether the coordinator has not stored this change yet."""
-    return session.scalar(select(ChangeRow.digest).filter_by(digest=digest).limit(1)) is None
+__all__ = ["follow", "mark_grants", "mark_services"]
 
 
-def withdraw(value: Withdrawal, digest: str, session: Session, *, is_old: bool = False) -> None:
-    """Anyone who has the owner's TLS key can sign a withdrawal, so it ends only what its identity has made."""
-    for grant in session.scalars(
-        select(GrantRow).filter_by(owner=value.owner).where(GrantRow.grant_id.in_(value.ends))
-    ):
-        data = session.get(DataSetRow, grant.data_sha256)
-        grant.revoked |= data is None or DataSetHeader.open(data.header).description.owner_identity == value.identity
-    # The ledger ignores a repeated withdrawal, so its name must not end later services.
-    is_new = not is_old and is_unseen(digest, session)
-    for row in session.scalars(select(ServiceRow).filter_by(owner=value.owner, revoked=False)).all():
-        asked = peek_request(row.manifest)
-        if asked.document.owner_identity != value.identity:
-            continue
-        is_listed = isinstance(asked.document, Manifest) and asked.document.service.listed
-        by_name = row.name == value.service and (not is_listed or (is_new and not value.spares_listed))
-        if by_name or revocation_id(asked.binding().subject) in value.ends:
-            services.revoke(row.owner, row.service_id, session)
+def follow(session: Session, state: State, effect: Effect, content: bytes) -> None:
+    """Mark what this valid change ends."""
+    kind = effect.topic.kind
+    ids = [each.name for each in effect.marks if each.kind == "ended"]
+    if kind == DataSetValue.KIND:
+        value = DataSetValue.of(content)
+        named = select(DataSetRow.digest).filter_by(owner=value.owner, name=value.name)
+        # These can be from before the ledger had lists.
+        mark_grants(session, state, GrantRow.data_sha256.in_([value.digest, *session.scalars(named)]))
+        mark_grants(session, state, GrantRow.grant_id.in_(ids) & (GrantRow.owner == value.owner), value.identity)
+    elif kind == ServiceValue.KIND and ids:
+        listed = ServiceValue.of(content)
+        mark_services(session, state, (ServiceRow.owner == listed.owner) & (ServiceRow.name == listed.name))
+    elif kind == Withdrawal.KIND:
+        withdrawal = Withdrawal.of(content)
+        own = GrantRow.grant_id.in_(ids) & (GrantRow.owner == withdrawal.owner)
+        mark_grants(session, state, own, withdrawal.identity)
+        mark_services(session, state, ServiceRow.owner == withdrawal.owner)
 
 
-def replace_grants(before: DataSetValue | None, value: DataSetValue, now: int, session: Session) -> None:
-    """``value`` has replaced ``before``."""
-    earlier = set() if before is None else before.ids
-    new = [each for each in value.grants if each.id not in earlier]
-    digests = {value.digest} if before is None else {value.digest, before.digest}
-    query = select(GrantRow).filter_by(owner=value.owner, revoked=False)
-    for row in session.scalars(query.where(GrantRow.data_sha256.in_(digests), GrantRow.not_after > now)):
-        if row.grant_id in value.ids:
-            continue
-        # A thief of the TLS key, or a member with other names, could put this digest into a list of its own.
-        if not _is_list_of(value, session.get(DataSetRow, row.data_sha256)):
-            continue
-        grant = Grant.peek(row.envelope)
-        outdated = not grant.listed and any(each.to == grant.to and grant.issued_at <= each.issued_at for each in new)
-        row.revoked = row.grant_id in earlier or outdated or row.data_sha256 != value.digest
+def mark_grants(
+    session: Session, state: State, which: ColumnElement[bool], identity: PublicIdentity | None = None
+) -> None:
+    """Only the identity in the data set's header can end a grant. ``identity`` stands in if the data set is gone."""
+    for row in session.scalars(select(GrantRow).where(which, ~GrantRow.revoked)).all():
+        header = session.scalar(select(DataSetRow.header).filter_by(digest=row.data_sha256))
+        if header is not None:
+            row.revoked = _has_ended(Grant.peek(row.envelope), DataSetHeader.open(header), state)
+        elif identity is not None:
+            row.revoked = state.newest(ended(identity, row.grant_id)) is not None
+        if row.revoked:
+            things.changed(session, things.GRANT, row.grant_id)
 
 
-def _is_list_of(value: DataSetValue, data: DataSetRow | None) -> bool:
-    """Whether custodians look for the data set's grants in this list. True for a removed data set."""
-    if data is None:
+def mark_services(session: Session, state: State, which: ColumnElement[bool]) -> None:
+    running = select(ServiceRow.service_id, ServiceRow.manifest).where(which, ~ServiceRow.revoked)
+    for service_id, envelope in session.execute(running).all():
+        manifest = peek_manifest(envelope)
+        marks = [ended(manifest.owner_identity, revocation_id_of(service_id))]
+        if not manifest.service.listed:
+            marks.append(withdrawn(manifest.owner_identity, manifest.owner, manifest.service.name))
+        if any(map(state.newest, marks)):
+            services.revoke(manifest.owner, service_id, session)
+
+
+def _has_ended(grant: Grant, header: DataSetHeader, state: State) -> bool:
+    about = header.description
+    if state.newest(ended(about.owner_identity, grant.id)) is not None:
         return True
-    about = DataSetHeader.open(data.header).description
-    return (about.owner_identity, about.name) == (value.identity, value.name)
+    named = state.newest(data_set_topic(about.owner_identity, about.owner, about.name))
+    # The other marks end only a grant from before the ledger had lists.
+    if grant.listed or (named is not None and grant.id in DataSetValue.of(named.content).ids):
+        return False
+    if state.newest(replaced(about.owner_identity, about.owner, about.name)) is not None:
+        return True
+    later = state.newest(granted(about.owner_identity, header.digest, grant.to))
+    return later is not None and grant.issued_at <= int(later.means)

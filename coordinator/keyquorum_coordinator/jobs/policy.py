@@ -22,9 +22,10 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.config import CoordinatorConfig
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import BulletinRow, Database
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import (
     MAX_BULLETIN_ENVELOPE,
     Bulletin,
@@ -157,17 +158,19 @@ class _Documents:
         if row is None or (slot.bulletin is not None and slot.bulletin.version >= row.version):
             return
         try:
-            bulletin = self._verify(slot, row.envelope)
+            bulletin = self.verified(slot.kind.name, row.envelope)
             slot.bulletin, slot.value = bulletin, slot.kind.read(bulletin)
         except KeyquorumError as error:  # for example if its signers were replaced: then no document is in force
             _log.error("bulletin.not_restored", document=slot.kind.name, **error.as_dict())
 
-    def _verify(self, slot: _Slot, envelope: bytes) -> Bulletin:
+    def verified(self, kind: str, envelope: bytes) -> Bulletin:
+        if kind not in self._slots:
+            raise MalformedError(Reason.BULLETIN, "this is no policy and no list", actual=kind)
         signers, threshold = self._signers
-        return verify_bulletin(envelope, slot.kind.name, signers, threshold, cluster=self._cluster)
+        return verify_bulletin(envelope, kind, signers, threshold, cluster=self._cluster)
 
     def _judge(self, slot: _Slot, envelope: bytes) -> None:
-        bulletin = self._verify(slot, envelope)
+        bulletin = self.verified(slot.kind.name, envelope)
         if slot.bulletin is not None and slot.bulletin.digest == bulletin.digest:
             return
         bulletin.check_time(self._now())
@@ -175,7 +178,8 @@ class _Documents:
 
         def save(session: Session) -> None:
             row = session.get(BulletinRow, slot.kind.name)
-            if row is None or row.digest != bulletin.digest:
+            is_new = row is None or row.digest != bulletin.digest
+            if is_new:
                 check_cluster_id(bulletin, self._cluster_id)
             if row is not None:
                 check_successor(bulletin, row.version, row.digest)
@@ -188,6 +192,8 @@ class _Documents:
                     accepted_at=self._now(),
                 )
             )
+            if is_new:
+                things.changed(session, things.POLICY, bulletin.kind)
 
         self._database.run_write(save)
         slot.bulletin, slot.value = bulletin, value
@@ -221,6 +227,10 @@ class CoordinatorPolicy:
         self._documents = documents
         self._lock = threading.Lock()
         self._foresight: tuple[PolicyEngine, Foresight] | None = None
+
+    def verified(self, kind: str, envelope: bytes) -> Bulletin:
+        """A policy or list that the policy signers have signed for this cluster. Raises as :func:`verify_bulletin`."""
+        return self._documents.verified(kind, envelope)
 
     def outlook(self) -> tuple[str, dict[str, str], list[CalendarEntry]]:
         """Why it admits nothing, or an empty text; the same for each classification; and the ends of the documents

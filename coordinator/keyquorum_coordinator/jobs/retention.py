@@ -8,27 +8,28 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
-from sqlalchemy import Table, delete, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.jobs.releasing.evidence import forget_old
 from keyquorum_coordinator.jobs.stored import moves
 from keyquorum_coordinator.jobs.stored.artifacts import CHECKPOINTS, ArtifactStore
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
-from keyquorum_coordinator.jobs.stored.states import FINAL, UNFINISHED, JobState
+from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, UNFINISHED, JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.stored.uncommitted import ABANDONED_SECONDS, idle_since
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
-from keyquorum_coordinator.storage.database import ArtifactRow, Base, JobRow
-from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow
+from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.database import ArtifactRow, JobRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS
-from keyquorum_core.leaves.types import Result
+from keyquorum_core.leaves.types import Result, parse_leaf
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Retention"]
@@ -102,11 +103,35 @@ class Retention:
         if ended and await self._database.read(lambda session: session.get(JobRow, job_id) is None):
             raise StateError(Reason.EXISTS, f"job {job_id} has ended and was deleted", next_step="Submit a new job")
 
-    async def run(self) -> None:
-        """Sweep regularly. Runs until it is cancelled."""
+    async def refuse_ended(self, job_id: str) -> None:
+        """End the job, and raise :class:`StateError` (``STATE``), if the ledger has its end. A restored database lacks
+        that end if the store has lost its record, or hides it."""
+        await self._sequencer.require_writable()
+        found = await self._sequencer.find(request_id(Result.TYPE, job_id))
+        if found is None:
+            return
+        end = parse_leaf(found[1])
+        outcome = end.outcome if isinstance(end, Result) else "ended"
+        error = StateError(
+            Reason.STATE, f"job {job_id} is {outcome} in the ledger, but the coordinator has lost the record of its end"
+        )
+
+        def work(session: Session) -> StoredJob:
+            row = moves.row_of(session, job_id)
+            if row.state in HELD:
+                to = JobState.CANCELLED if outcome == JobState.CANCELLED else JobState.FAILED
+                moves.move(session, row, to, int(self._clock()), error.message, error)
+            return job_of(row)
+
+        self._jobs.heard([await self._database.write(work)])
+        raise error
+
+    async def run(self, caught_up: Callable[[], Awaitable[None]]) -> None:
+        """Sweep regularly, each time after ``caught_up`` has returned. Runs until it is cancelled."""
         while True:
             await self._sequencer.writable()
             await asyncio.sleep(_EVERY_SECONDS)  # after an outage, waiting clients come back first
+            await caught_up()
             try:
                 while self._sequencer.problem is None and await self.sweep():
                     pass
@@ -146,10 +171,5 @@ def _expire(session: Session, now: int) -> list[StoredJob]:
 
 
 def _delete_rows(session: Session, job_id: str) -> None:
-    session.execute(delete(ServiceHeaderRow).filter_by(service_id=job_id))
-    for table in filter(_belongs_to_job, reversed(Base.metadata.sorted_tables)):
-        session.execute(delete(table).where(table.c.job_id == job_id))
-
-
-def _belongs_to_job(table: Table) -> bool:
-    return table is JobRow.__table__ or any(_belongs_to_job(key.column.table) for key in table.foreign_keys)
+    kept_headers.forget([job_id], session)
+    things.delete_all(session, things.JOB, JobRow.job_id == job_id)

@@ -28,6 +28,7 @@ from keyquorum_coordinator.jobs.dispatching.quarantine import let_out, withdraw
 from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import unpadded
 from keyquorum_coordinator.ledger.heirs import Heirs
@@ -84,6 +85,7 @@ class Withdrawals:
         jobs: JobStore,
         roster: Roster,
         changes: Changes,
+        authority: Authority,
         *,
         clock: Callable[[], float] = time.time,
         on_leaf: Callable[[], None] = lambda: None,
@@ -92,8 +94,9 @@ class Withdrawals:
         self._jobs = jobs
         self._roster = roster
         self._changes = changes
-        self.heirs = Heirs(changes, fanout, database)
-        self.teams = Teams(changes, fanout, database, self.heirs)
+        self.authority = authority
+        self.heirs = Heirs(authority, changes, fanout)
+        self.teams = Teams(authority, database, self.heirs)
         self._entered = ""
         self._has_followed = False
         self._follow_at = 0.0
@@ -303,21 +306,13 @@ class Withdrawals:
         self, owner: PublicIdentity, signer: PublicIdentity | None = None, *, sure: bool = False
     ) -> None:
         """Check that ``signer``, by default the owner, may change what this identity has. Raises ``REVOKED``,
-        ``UNKNOWN_OWNER`` and ``NO_QUORUM``. With ``sure``, it also finds the changes that a restored database lacks."""
+        ``UNKNOWN_OWNER`` and :class:`UnavailableError`. Use ``sure`` before anything is replaced or deleted: a restored
+        ledger can lack a transfer until custodians have answered."""
         if sure:
             await self._catch_up()
-        fingerprint = (signer or owner).fingerprint
-        # Someone who has left could delete its heir's data while no quorum answers.
-        if sure or await self.heirs.may_be_retired(fingerprint):
-            await self.heirs.steps(fingerprint, sure=True)
-        await self.check_known_signer(owner, signer)
-
-    async def check_known_signer(self, owner: PublicIdentity, signer: PublicIdentity | None = None) -> None:
-        """As :meth:`check_signer`, but it can miss a transfer while no quorum answers. Use it only for changes that
-        the ledger judges: a restriction must enter then too."""
         signer = signer or owner
         await self.check_standing(signer.fingerprint)
-        steps = await self.heirs.steps(owner.fingerprint, sure=signer != owner)
+        steps = await self.heirs.steps(owner.fingerprint, sure=sure or signer != owner)
         if steps and steps[-1].heir_fingerprint != signer.fingerprint:
             raise retired_error(steps[-1])
         if not steps and signer != owner:
@@ -328,12 +323,8 @@ class Withdrawals:
         owner, signer = header.description.owner_identity.fingerprint, header.signer.fingerprint
         if signer == owner or await self.teams.is_of_member(header):
             return
-        # Only the first step is sure. While one custodian is away, a liar could hide the next.
-        while steps := await self.heirs.steps(owner, sure=True):
-            if any(each.heir_fingerprint == signer for each in steps):
-                return
-            owner = steps[-1].heir_fingerprint
-        raise RefusedError(Reason.UNKNOWN_OWNER, "a stranger has signed this header", actual=signer)
+        if all(each.heir_fingerprint != signer for each in await self.heirs.steps(owner, sure=True)):
+            raise RefusedError(Reason.UNKNOWN_OWNER, "a stranger has signed this header", actual=signer)
 
     async def check_deletion(self, order: bytes, kind: str, subject: str, peer: Peer, owner: PublicIdentity) -> None:
         """Check the signed order to delete something of this owner. Its heir can sign it too, and so can the identity
@@ -344,9 +335,9 @@ class Withdrawals:
             return
         cluster_id, now = self._roster.cluster_id, int(self._clock())
         signer = await asyncio.to_thread(Deletion.signer_of, order, cluster_id, kind, subject, now)
-        # A restored database can lack the transfer that has retired the signer.
+        # A restored coordinator can lack the change that has retired or revoked the signer.
+        await self.authority.current(sure=True)
         try:
-            await self.heirs.steps(signer.fingerprint, sure=True)
             await self._catch_up()
         except KeyquorumError as error:
             if kind == DATA_SET or error.reason is not Reason.NO_QUORUM:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from sqlalchemy import delete, func, select
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.jobs.places import describe, leased, leave, refused, take_place
 from keyquorum_coordinator.jobs.stored.moves import check_quarantine
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
-from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
+from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -43,7 +45,7 @@ _PAGE: Final = 10
 def add(new: NewJob, name: str, request: pb.CreateServiceRequest, now: int, session: Session) -> pb.StoredService:
     """Store a service. Raises ``QUOTA``."""
     own = ServiceRow.owner == new.owner
-    session.execute(delete(ServiceRow).where(own, ServiceRow.revoked, ServiceRow.not_after < now - _KEPT_SECONDS))
+    things.delete_all(session, things.SERVICE, own, ServiceRow.revoked, ServiceRow.not_after < now - _KEPT_SECONDS)
     row = session.get(ServiceRow, new.job_id)
     if row is None:
         if session.execute(select(func.count()).where(own, ~ServiceRow.revoked)).scalar_one() >= _MAX_SERVICES:
@@ -65,6 +67,7 @@ def add(new: NewJob, name: str, request: pb.CreateServiceRequest, now: int, sess
             bundle=request.bundle,
         )
         session.add(row)
+        things.changed(session, things.SERVICE, row.service_id)
     return _message(row, now, session)
 
 
@@ -77,13 +80,15 @@ def page(owner: str, after: int, now: int, session: Session) -> pb.ListServicesR
 def scale(owner: str, service_id: str, replicas: int, now: int, session: Session) -> pb.StoredService:
     row = _owned(owner, service_id, session)
     row.replicas = replicas
+    things.changed(session, things.SERVICE, service_id)
     return _message(row, now, session)
 
 
 def revoke(owner: str, service_id: str, session: Session) -> None:
     row = _owned(owner, service_id, session)
     row.revoked, row.bundle = True, b""
-    session.execute(delete(ServiceHeaderRow).filter_by(service_id=service_id))
+    things.changed(session, things.SERVICE, service_id)
+    kept_headers.forget([service_id], session)
 
 
 def owner_of(owner: str, service_id: str, session: Session) -> PublicIdentity:

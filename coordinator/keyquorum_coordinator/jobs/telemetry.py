@@ -21,6 +21,7 @@ from keyquorum_coordinator.jobs.releasing.releases import Releases
 from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_coordinator.ledger.outbox import enter, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import Database, TelemetryRow
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
@@ -213,6 +214,8 @@ def _store(
         evidence=evidence if batch.sequence == 0 else None,
     )
     enter(session, leaf, batch.job_id, batch.worker, str(batch.sequence))
+    if batch.last:  # it can come after the job's end
+        things.changed(session, things.JOB, batch.job_id)
 
 
 def _sha256(data: bytes) -> str:

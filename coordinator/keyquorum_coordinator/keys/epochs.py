@@ -10,14 +10,18 @@ from collections.abc import Mapping
 from sqlalchemy import select
 
 from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import Database, KeyRow
 from keyquorum_coordinator.storage.plain import Statements, look_up
 from keyquorum_core.ceremony.make import EpochCertificate
 
-__all__ = ["KnownEpochs", "is_retired", "store_epoch"]
+__all__ = ["EPOCH_STATES", "KnownEpochs", "is_retired", "retire_earlier", "store_epoch"]
 
+EPOCH_STATES = ("active", "retired", "destroyed")
+"""In the only order in which an epoch has them."""
 _STATE = "SELECT state FROM keys WHERE key_id = ? AND epoch = ?"
 _NEWEST = "SELECT max(epoch) FROM keys WHERE key_id = ?"
+_RETIRING = "SELECT ceremony_id FROM keys WHERE key_id = ? AND epoch < ? AND state = 'active'"
 _RETIRE = "UPDATE keys SET state = 'retired', retired_at = ? WHERE key_id = ? AND epoch < ? AND state = 'active'"
 _STORE = """
 INSERT INTO keys (key_id, epoch, state, certificate, certificate_sha256, ceremony_id, created_at)
@@ -33,10 +37,18 @@ def store_epoch(database: Statements, envelope: bytes, found: EpochCertificate, 
     A state never moves backwards, because a custodian can delay a certificate until its epoch is destroyed."""
     plan = found.plan
     database.execute(_STORE, (plan.key_id, plan.epoch, envelope, found.digest, plan.ceremony_id, plan.created_at))
-    ((newest,),) = database.execute(_NEWEST, (plan.key_id,)).fetchall()
-    database.execute(_RETIRE, (now, plan.key_id, newest))
+    things.changed(database, things.EPOCH, plan.ceremony_id)
+    retire_earlier(database, plan.key_id, now)
     ((state,),) = database.execute(_STATE, (plan.key_id, plan.epoch)).fetchall()
     return str(state)
+
+
+def retire_earlier(database: Statements, key_id: str, now: int) -> None:
+    """Only a key's newest epoch is active."""
+    ((newest,),) = database.execute(_NEWEST, (key_id,)).fetchall()
+    for (ceremony_id,) in database.execute(_RETIRING, (key_id, newest)).fetchall():
+        things.changed(database, things.EPOCH, ceremony_id)
+    database.execute(_RETIRE, (now, key_id, newest))
 
 
 def is_retired(database: Statements, key_id: str, epoch: int) -> bool:

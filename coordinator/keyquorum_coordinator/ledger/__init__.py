@@ -15,8 +15,9 @@
 - ``stores``: where the log is kept
 - ``witnessing``: has checkpoints cosigned
 - ``restoring``: finds out that leaves were lost, and fetches them
+- ``authority``: what is in force by this log
 - ``heirs``: who acts for an owner, after a transfer
-- ``teams``: delegations and issuers, as the custodians state them
+- ``teams``: delegations and issuers
 - ``team_ends``: when delegations end, for the calendar
 
 docs/adr/0012-order-of-writes-in-the-ledger.md explains the order of writes.

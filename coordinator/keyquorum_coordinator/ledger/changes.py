@@ -66,7 +66,7 @@ class Changes:
         self._fanout = fanout
         self.contents = contents
         self._clock = clock
-        self._rosters_entered = asyncio.Event()
+        self.rosters_entered = asyncio.Event()
         self._rosters_valid = False
 
     def require_deciding(self) -> None:
@@ -105,7 +105,7 @@ class Changes:
 
     async def _append_after_rosters(self, content: bytes, *, stored: bool = False) -> None:
         self.require_deciding()
-        await self._rosters_entered.wait()  # before its roster, a change would stay void
+        await self.rosters_entered.wait()  # before its roster, a change would stay void
         await self.append(content, stored=stored)
 
     async def enter(self, content: bytes, *, restricts: bool = False) -> None:
@@ -245,7 +245,7 @@ class Changes:
                 _log.error("ledger.internal_error", custodian=link.id, **failure(error))
 
         if decide:  # in a new log, an offer must not get in front of the old changes
-            await self._rosters_entered.wait()
+            await self.rosters_entered.wait()
         await asyncio.gather(*(take(link) for link in self._fanout.links.values() if link.connected))
         if decide:
             await self._witnesses.decide()
@@ -259,7 +259,7 @@ class Changes:
                 if not entered:
                     await self._enter_rosters(database, roster_envelope)
                     entered = True
-                    self._rosters_entered.set()
+                    self.rosters_entered.set()
                 await self.take_offers()
                 await self._repeat_void_rosters()
             except KeyquorumError as error:

@@ -1,4 +1,4 @@
-"""The contents of changes. They are stored before their leaves, and custodians keep them too.
+"""The contents of changes. They are stored before their leaves. Custodians and the object store keep them too.
 
 So a coordinator whose database is older than its ledger gets them back.
 """
@@ -18,6 +18,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.plain import within
@@ -35,7 +36,7 @@ from keyquorum_core.operators.succession import open_successor, require_consent
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Contents", "follows", "unpadded"]
+__all__ = ["Contents", "any_row", "follows", "unpadded"]
 
 _AT_ONCE: Final = 16 << 20
 """After this many bytes of contents, the rest waits for the next message."""
@@ -100,6 +101,7 @@ class Contents:
                 _check_quota(session, row)
             values = row.content_sha256, row.digest, row.kind, row.owner, row.size, row.stored_at, row.content
             database.execute(_STORE, values)
+            things.changed(session, things.CHANGE, row.content_sha256)
 
         if row.size <= _RECENT_BYTES:
             self._recent[row.content_sha256] = row.content
@@ -279,19 +281,11 @@ class Contents:
             for task in waiting:
                 task.cancel()
 
-    async def find_lost(self, leaves: Iterable[bytes]) -> None:
-        """Fetch the contents of recovered leaves. Teams, heirs and requests for approvals are unknown without them."""
-        for change in Change.among(leaves):
-            try:
-                await self.find(change.content_sha256, of_leaf=True)
-            except KeyquorumError as error:
-                _log.error("ledger.content_missing", digest=change.content_sha256, reason=str(error.reason))
-
     async def _fetch(self, digest: str, link: Link, *, of_leaf: bool) -> ChangeRow | None:
         request = pb.ReadRequest(content=digest, changes=of_leaf)
         with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):
             answer = await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
-            row = await self._database.call(_any_row if of_leaf else _row, answer.content, 0)
+            row = await self._database.call(any_row if of_leaf else _row, answer.content, 0)
             if digest == row.content_sha256 or (digest == row.digest and not of_leaf):
                 return row
         return None
@@ -351,7 +345,7 @@ def _row(content: bytes, now: int) -> ChangeRow:
     )
 
 
-def _any_row(content: bytes, now: int) -> ChangeRow:
+def any_row(content: bytes, now: int) -> ChangeRow:
     """A hostile coordinator can have any bytes decided, as a void change. Every later log must repeat them."""
     # A lying custodian could report a content that no other one reads.
     if len(content) > MAX_CONTENT:

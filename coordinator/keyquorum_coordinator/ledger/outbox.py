@@ -18,7 +18,7 @@ from keyquorum_coordinator.storage.database import Database, OutboxRow
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.leaves.types import Change, JobSubmitted, LedgerLeaf, RosterInUse, parse_leaf
+from keyquorum_core.leaves.types import Change, JobSubmitted, LedgerLeaf, Result, RosterInUse, Telemetry, parse_leaf
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_runtime.system.logs import logger
 
@@ -56,8 +56,8 @@ def enter(session: Session, leaf: LedgerLeaf, *subject: str) -> bytes:
 def find_request_ids(database: Database, leaves: Sequence[bytes]) -> list[bytes | None]:
     """The request ids of leaves that are in the ledger, but whose ids were lost. None if an id is not known.
 
-    A leaf that waits in the outbox has its id there. The ids of releases, submissions, changes and rosters follow from
-    their leaves. An event of another type can happen a second time after a restore, and is then entered a second time.
+    A leaf that waits in the outbox has its id there. The ids of releases, submissions, results, telemetry, changes and
+    rosters follow from their leaves. An event of another type can be entered a second time after a restore.
     Blocking. Raises ``STORAGE``.
     """
     waiting = database.run_read(
@@ -76,8 +76,10 @@ def _derived(data: bytes) -> bytes | None:
     match leaf:
         case Leaf():
             return release_id(data)
-        case JobSubmitted():
+        case JobSubmitted() | Result():
             return request_id(leaf.TYPE, leaf.job_id)
+        case Telemetry():
+            return request_id(leaf.TYPE, leaf.job_id, leaf.worker_sha256, str(leaf.sequence))
         case Change():
             return request_id(leaf.TYPE, leaf.content_sha256)
         case RosterInUse():

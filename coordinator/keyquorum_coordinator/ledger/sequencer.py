@@ -144,7 +144,8 @@ class Sequencer:
         """Wait until the log takes leaves."""
         await self._writable.wait()
 
-    async def _require_writable(self) -> None:
+    async def require_writable(self) -> None:
+        """Wait a moment until the log takes leaves. Raises :attr:`problem` otherwise."""
         await set_within(self._writable, _PATIENCE)
         if self._problem is not None:
             raise self._problem.with_traceback(None)  # the same error is raised many times
@@ -173,7 +174,7 @@ class Sequencer:
                 actual=f"{len(request_id)} bytes",
             )
         if not self._writable.is_set():
-            await self._require_writable()
+            await self.require_writable()
         if self._closed:
             raise UnavailableError(Reason.UNAVAILABLE, "the coordinator is stopping", next_step="Try again later")
         if len(self._waiting) >= _MAX_WAITING:

@@ -16,14 +16,15 @@ from sqlalchemy.exc import DBAPIError
 from keyquorum_coordinator.storage.engine import lock_key, writing
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
-__all__ = ["HEAD", "REVISIONS", "current_revision", "upgrade"]
+__all__ = ["HEAD", "REVISIONS", "create", "current_revision", "revision_of", "upgrade"]
 
 REVISIONS: Final = tuple(sorted(each.name[:4] for each in Path(__file__).parent.glob("versions/[0-9]*.py")))
 """All revisions that this version knows, oldest first. A test compares them with the scripts."""
 HEAD: Final = REVISIONS[-1]
 
 
-def _revision(connection: Connection) -> str | None:
+def revision_of(connection: Connection) -> str | None:
+    """None if the database is empty."""
     if not inspect(connection).has_table("alembic_version"):
         return None
     found: str | None = connection.execute(text("SELECT version_num FROM alembic_version")).scalar()
@@ -33,7 +34,7 @@ def _revision(connection: Connection) -> str | None:
 def current_revision(engine: Engine) -> str | None:
     """The revision of the database. None if it is empty."""
     with engine.connect() as connection:
-        return _revision(connection)
+        return revision_of(connection)
 
 
 def upgrade(engine: Engine) -> str:
@@ -44,17 +45,11 @@ def upgrade(engine: Engine) -> str:
     """
     try:
         with writing(engine, lock_key("keyquorum coordinator"), patient=True).begin() as connection:
-            revision = _revision(connection)
-            if revision is not None and revision not in REVISIONS:
-                raise StateError(
-                    Reason.STATE,
-                    "this coordinator does not know the database's revision",
-                    expected=" or ".join(REVISIONS),
-                    actual=revision[:64],
-                    next_step="If a newer coordinator wrote the database, run that version or a later one",
-                )
+            revision = revision_of(connection)
+            if revision is not None:
+                _require_known(revision)
             if revision != HEAD:
-                _migrate(connection)
+                _migrate(connection, HEAD)
     except DBAPIError as error:
         raise UnavailableError(
             Reason.STORAGE, "could not open the coordinator's database", actual=str(error.orig)[:200]
@@ -62,11 +57,28 @@ def upgrade(engine: Engine) -> str:
     return HEAD
 
 
-def _migrate(connection: Connection) -> None:
+def create(connection: Connection, revision: str) -> None:
+    """Give an empty database the tables of this revision. Raises :class:`StateError` (``STATE``) for an unknown one."""
+    _require_known(revision)
+    _migrate(connection, revision)
+
+
+def _require_known(revision: str) -> None:
+    if revision not in REVISIONS:
+        raise StateError(
+            Reason.STATE,
+            "this coordinator does not know the database's revision",
+            expected=" or ".join(REVISIONS),
+            actual=revision[:64],
+            next_step="If a newer coordinator wrote the database, run that version or a later one",
+        )
+
+
+def _migrate(connection: Connection, revision: str) -> None:
     from alembic import command
     from alembic.config import Config
 
     config = Config()
     config.set_main_option("script_location", "keyquorum_coordinator:migrations")
     config.attributes["connection"] = connection
-    command.upgrade(config, "head")
+    command.upgrade(config, revision)

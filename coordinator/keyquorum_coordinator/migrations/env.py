@@ -4,15 +4,7 @@ from __future__ import annotations
 
 from alembic import context
 
-from keyquorum_coordinator.storage import (  # noqa: F401 - they fill Base
-    change_table,
-    collateral_table,
-    data_tables,
-    rank_tables,
-    review_tables,
-    service_tables,
-)
-from keyquorum_coordinator.storage.database import Base
+from keyquorum_coordinator.storage.schema import TABLES
 
-context.configure(connection=context.config.attributes["connection"], target_metadata=Base.metadata)
+context.configure(connection=context.config.attributes["connection"], target_metadata=TABLES)
 context.run_migrations()

@@ -1,6 +1,7 @@
 """The database and the object store.
 
 - ``database``: tables, and transactions for the event loop
+- ``schema``: all tables together
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
 - ``postgres_driver``: a time limit for PostgreSQL's answers
 - ``plain``: the most frequent statements, as plain SQL
@@ -17,4 +18,7 @@
 - ``rank_tables``: the ranks of jobs on several machines
 - ``review_tables``: requests for grants, and held results
 - ``change_table``: the contents of the ledger's changes
+- ``index_tables``: how far the database has followed the ledger and the store
+- ``things``: what outlasts the database, and the rows of each such thing
+- ``records``: writes these rows to the object store
 """

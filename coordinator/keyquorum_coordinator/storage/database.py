@@ -41,6 +41,7 @@ from keyquorum_coordinator.storage.engine import (
     make_engine,
     outcome_unknown,
     transaction,
+    watch_server,
     writing,
 )
 from keyquorum_coordinator.storage.plain import Statements, run_plain
@@ -323,7 +324,7 @@ class KeyRow(Base):
     epoch: Mapped[int] = mapped_column(BigInteger, primary_key=True, autoincrement=False)
     state: Mapped[str] = mapped_column(String(16))
     certificate: Mapped[bytes] = mapped_column(LargeBinary)
-    ceremony_id: Mapped[str] = mapped_column(String(32))
+    ceremony_id: Mapped[str] = mapped_column(String(32), index=True)
     created_at: Mapped[int] = mapped_column(BigInteger)
     retired_at: Mapped[int | None] = mapped_column(BigInteger)
     ended_at: Mapped[int | None] = mapped_column(BigInteger)
@@ -453,6 +454,9 @@ class Database:
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
+        self.server = ""
+        """Changes when another server answers, whose database may be older. Always empty for SQLite."""
+        watch_server(engine, partial(setattr, self, "server"))
         self._write_engine = writing(engine, lock_key("keyquorum coordinator"))
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="db-writer")
         self._readers = ThreadPoolExecutor(_READERS, thread_name_prefix="db-reader")

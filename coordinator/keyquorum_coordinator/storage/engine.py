@@ -29,7 +29,9 @@ __all__ = [
     "lock_key",
     "make_engine",
     "outcome_unknown",
+    "patient",
     "transaction",
+    "watch_server",
     "writing",
 ]
 
@@ -47,6 +49,7 @@ LONGEST_TRANSACTION: Final = 25.0
 """How long callers wait for a transaction."""
 
 _WRITE, _LOCK, _PATIENT = "keyquorum_write", "keyquorum_lock", "keyquorum_patient"
+_SERVER: Final = "keyquorum_server"
 
 
 def make_engine(url: str) -> Engine:
@@ -78,6 +81,17 @@ def writing(engine: Engine, lock: int | None = None, *, patient: bool = False) -
         # Each statement must see what others committed before this transaction got the lock.
         options["isolation_level"] = "READ COMMITTED"
     return engine.execution_options(**options)
+
+
+def patient(engine: Engine) -> Engine:
+    """The same engine for transactions that read without time limits."""
+    return engine.execution_options(**{_PATIENT: True})
+
+
+def watch_server(engine: Engine, seen: Callable[[str], None]) -> None:
+    """Call ``seen`` before each transaction on PostgreSQL, with the time when its server started. Another time can mean
+    an older version of the database, such as a replica. Call this before :func:`writing`."""
+    engine.update_execution_options(**{_SERVER: seen})
 
 
 def is_writing(engine: Engine) -> bool:
@@ -161,7 +175,8 @@ def _postgres_begin(connection: Connection) -> None:
         "idle_in_transaction_session_timeout": _IDLE_SECONDS,
     }
     settings = [f"set_config('{name}', '{0 if patient else seconds}s', true)" for name, seconds in limits.items()]
-    connection.exec_driver_sql(f"SELECT {', '.join(settings)}")
+    started = connection.exec_driver_sql(f"SELECT pg_postmaster_start_time()::text, {', '.join(settings)}").scalar()
+    options.get(_SERVER, lambda _: None)(str(started))
     if lock is not None:
         connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({lock})")
 

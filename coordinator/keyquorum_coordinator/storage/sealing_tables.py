@@ -27,7 +27,7 @@ class GrantRow(Base):
     __tablename__ = "grants"
 
     grant_id: Mapped[str] = mapped_column(String(32), primary_key=True)
-    data_sha256: Mapped[str] = mapped_column(String(64))
+    data_sha256: Mapped[str] = mapped_column(String(64), index=True)
     owner: Mapped[str] = mapped_column(String(64), index=True)
     grantee: Mapped[str] = mapped_column(String(64), index=True)
     envelope: Mapped[bytes] = mapped_column(LargeBinary)

@@ -16,7 +16,7 @@ from keyquorum_core.changes.state import Effect, State, require_in_time, require
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.legacy import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import (
@@ -35,6 +35,7 @@ __all__ = [
     "WAITING_KINDS",
     "WHEN_OVER",
     "Named",
+    "effect_of",
     "judge",
     "leaf_of",
     "name_of",
@@ -87,6 +88,21 @@ def judge(leaf: Change, content: bytes, state: State) -> Effect:
     # Otherwise a coordinator could hide from auditors what was changed.
     if (leaf.kind, leaf.topic_sha256) != (effect.topic.kind, effect.topic.tag):
         raise RefusedError(Reason.LEAF, "the leaf names another topic than its change")
+    return effect
+
+
+def effect_of(leaf: Change, content: bytes, state: State, has_change: Callable[[str], bool]) -> Effect | KeyquorumError:
+    """One step through a ledger, which custodians and the coordinator both take: what this change does, or why it is
+    void. ``has_change`` says whether an earlier valid change has this digest. Raises only ``STORAGE``."""
+    try:
+        effect = judge(leaf, content, state)
+    except KeyquorumError as error:
+        if error.reason is Reason.STORAGE:  # that is no property of the change
+            raise
+        return error
+    # A change that needs no predecessor could be replayed.
+    if has_change(effect.digest):
+        return RefusedError(Reason.EXISTS, "the ledger has this change already")
     return effect
 
 

@@ -17,13 +17,13 @@ from keyquorum_core.cache import Cache
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, Span, epoch_topic, key_topic
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
-from keyquorum_core.changes.rules import NO_HISTORY, judge, name_of, next_history
+from keyquorum_core.changes.rules import NO_HISTORY, effect_of, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_roster
@@ -420,15 +420,9 @@ class Changes:
             self.roster = peek_roster(content)
 
     def _judge(self, index: int, leaf: Change, content: bytes) -> Effect | None:
-        try:
-            effect = judge(leaf, content, self)
-            # A change that needs no predecessor could be replayed.
-            if self.index_of(effect.digest) is not None:
-                raise RefusedError(Reason.EXISTS, "the ledger has this change already")
-        except KeyquorumError as error:
-            if error.reason is Reason.STORAGE:  # that is no property of the change
-                raise
-            logger().info("a change in the ledger is void", leaf=index, topic=leaf.kind, why=error.message)
+        effect = effect_of(leaf, content, self, lambda digest: self.index_of(digest) is not None)
+        if isinstance(effect, KeyquorumError):
+            logger().info("a change in the ledger is void", leaf=index, topic=leaf.kind, why=effect.message)
             return None
         return effect
 

@@ -44,11 +44,6 @@ async def inherit(owners, alice, folder, *, is_false):
     return folder / "d.kqs"
 
 
-@pytest.fixture(autouse=True)
-def fresh_transfers(monkeypatch):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
-
-
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("state", ["destroyed", "hidden"])
 async def test_an_heir_signs_no_header_from_the_coordinator(owners, tmp_path, monkeypatch, state):

@@ -6,7 +6,6 @@ import pytest
 
 from keyquorum.data.storage_methods import Store
 from keyquorum.jobs.services.methods import _pack, _read
-from keyquorum_coordinator.ledger import heirs
 from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.changes.owners import DataSetValue, Withdrawal
 from keyquorum_core.changes.rules import name_of
@@ -38,7 +37,6 @@ async def enter(scene, client, keys, value, replaces=""):
 
 async def leave_and_lose_the_quorum(scene, monkeypatch):
     owners = Owners(scene)
-    monkeypatch.setattr(heirs, "_FRESH_SECONDS", 0)
     await owners.transfer(owners.alice, owners.new("carol"))
     for name in scene.committee.ids[:2]:  # one restarts, and a liar is silent
         await scene.down(name)

@@ -21,7 +21,6 @@ pytestmark = pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_heir", [False, True])
 async def test_after_a_transfer_a_member_replaces_a_header_only_as_the_heir(owners, tmp_path, monkeypatch, is_heir):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     heir = owners.new("alice")
     signer = (heir if is_heir else owners.new("carl")).identity
     async with connect(owners.scene) as alice:

@@ -9,7 +9,6 @@ import pytest
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum_coordinator.api import reviews
 from keyquorum_coordinator.api.changes import ChangesService
-from keyquorum_coordinator.ledger import heirs
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.datasets.deletion import DATA_SET, Deletion
 from keyquorum_core.datasets.header import make_header
@@ -59,7 +58,6 @@ async def test_only_a_present_member_replaces_a_header(scene, tmp_path, member):
 @pytest.mark.quick
 @pytest.mark.parametrize("heir", ["bob", "carol"])
 async def test_a_members_retired_key_deletes_nothing(scene, tmp_path, monkeypatch, heir):
-    monkeypatch.setattr(heirs, "_FRESH_SECONDS", 0)
     async with connect(scene) as alice, bobs_profile(scene) as client:
         bob, owners = await client._session.unlocked("owner"), Owners(scene)
         await push(scene, alice, tmp_path)

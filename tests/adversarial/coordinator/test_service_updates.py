@@ -214,7 +214,6 @@ def test_a_revocation_voids_a_list_that_a_continuation_has_left_out(committee, i
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["revoke", "update"])
 async def test_a_command_ends_no_service_of_another_owner_name(owners, folder, monkeypatch, command):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     await owners.transfer(owners.new("dora"), owners.alice)
     seen = []
     async with connect(owners.scene) as alice:

@@ -6,12 +6,9 @@ from unittest.mock import Mock
 import pytest
 
 from keyquorum_coordinator.ledger.approval_requests import approval_requests
-from keyquorum_coordinator.ledger.heirs import Heirs
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.transfers import Transfer
-from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
 from tests.support.logs.large_contents import strangers_transfer
@@ -76,28 +73,6 @@ def test_a_flood_neither_hides_nor_moves_a_transfer(scene):
 async def offer(coordinator, *contents):
     coordinator.offers = contents
     await coordinator.changes.take_offers()
-
-
-def words_for(coordinator, transfer, count):
-    said, signer = Waited(name_of(transfer).digest, "ab" * 32), Identity.generate()
-    return [said.sign(signer, coordinator.roster, 1 + n) for n in range(count)]
-
-
-async def test_many_words_make_the_coordinator_read_their_transfer_once(coordinator, monkeypatch):
-    transfer = strangers_transfer(coordinator.committee)
-    await offer(coordinator, transfer, *words_for(coordinator, transfer, 10))
-    monkeypatch.setattr(Transfer, "read", read := Mock(wraps=Transfer.read))
-    await Heirs(coordinator.changes, coordinator.fanout, coordinator.database).of_name("alice")
-    assert read.call_count == 1
-
-
-async def test_words_that_come_before_their_transfer_do_not_hide_it(coordinator):
-    transfer = strangers_transfer(coordinator.committee)
-    heirs = Heirs(coordinator.changes, coordinator.fanout, coordinator.database)
-    for content in (*words_for(coordinator, transfer, 1), transfer):
-        await offer(coordinator, content)
-        await heirs._look()
-    assert heirs._involved
 
 
 async def test_a_liars_request_for_approvals_is_parsed_once(coordinator, monkeypatch):

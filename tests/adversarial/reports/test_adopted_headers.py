@@ -86,7 +86,6 @@ async def test_the_owners_signature_does_not_change_the_key(scene, tmp_path, mon
 
 
 async def test_an_heirs_push_of_the_real_file_keeps_its_epoch(owners, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     old, scene = owners.new("alice"), owners.scene
     await owners.transfer(old, owners.alice)
     async with connect(scene) as alice:
@@ -127,7 +126,6 @@ def takes_any_key(patch):
 
 
 async def test_a_retired_key_cannot_take_a_name_that_a_member_has_pushed(owners, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     old, scene = owners.new("dora"), owners.scene
     await owners.transfer(old, owners.alice)
     monkeypatch.setenv("KEYQUORUM_FOR", "dora")
@@ -168,7 +166,6 @@ async def test_a_push_of_a_colleagues_file_warns_of_another_header(owners, tmp_p
 async def test_a_push_does_not_sign_a_givers_header_of_own_data(owners, tmp_path, monkeypatch):
     monkeypatch.setattr(DataStoreService, "_may_still_store", AsyncMock(return_value=True))  # a hostile coordinator
     monkeypatch.setattr("keyquorum_coordinator.jobs.revocations.Withdrawals.check_signer", AsyncMock())
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     scene, old = owners.scene, owners.new("alice")
     async with connect(scene) as alice:
         await alice.team_add("bob", until="1d", identity=old.identity.public.fingerprint)

@@ -162,7 +162,6 @@ async def test_a_grantee_pulls_no_strangers_header(scene, tmp_path, monkeypatch,
 
 
 async def test_an_heirs_own_signature_does_not_pass_a_false_key(owners, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     old, scene = owners.new("alice"), owners.scene
     await owners.transfer(old, owners.alice)
     async with connect(scene) as alice:

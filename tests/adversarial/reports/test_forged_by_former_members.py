@@ -89,7 +89,6 @@ async def test_a_rewrap_stays_with_the_key_in_the_ledger(scene, tmp_path, monkey
 
 
 async def test_an_inherited_name_does_not_pass_as_one_of_an_older_release(owners, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     old, scene = owners.new("alice"), owners.scene
     async with connect(scene) as alice, bobs_profile(scene) as bob:
         to = await alice.key_export("key-1")

@@ -17,7 +17,6 @@ pytestmark = pytest.mark.slow
 
 
 async def test_an_update_under_the_givers_name_spares_the_heirs_rights(owners, folder, monkeypatch, tmp_path):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     seen, dora = [], owners.new("dora")
     async with connect(owners.scene) as alice:
         await alice.service_create(folder, **TERMS)

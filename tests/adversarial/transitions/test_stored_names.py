@@ -27,11 +27,6 @@ __all__ = ["owners", "upgraded_cluster"]
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(autouse=True)
-def _transfers_count_at_once(monkeypatch):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
-
-
 async def kept_epochs(owners):
     await owners.enter()
     return [[each.epoch for each in dependents(node.keystore, "key-1")] for node in owners.committee.nodes.values()]

@@ -8,8 +8,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum_coordinator.ledger import approval_requests as requests
-from keyquorum_coordinator.ledger.heirs import Heirs
-from keyquorum_coordinator.ledger.teams import Teams
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.rules import MAX_CONTENT
@@ -53,8 +51,7 @@ async def test_false_lists_do_not_hide_that_of_a_team(scene):
     await server.changes.contents.keep(true, limited=False)  # as from a custodian, after the database was lost
     assert await settled(scene, true)
     await offer_false_lists()
-    parts = server.changes, server.fanout, server.database
-    assert await Teams(*parts, Heirs(*parts)).of("alice") == value
+    assert await server.withdrawals.teams.of("alice") == value
 
 
 async def test_offered_requests_for_approvals_do_not_hide_a_true_one(lying, monkeypatch):

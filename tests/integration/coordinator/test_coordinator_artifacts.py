@@ -19,6 +19,7 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.sending import answer_to
 from tests.support.fakes.fake_custodian import FakeCommittee
+from tests.support.restores.ledger import eventually
 from tests.support.scenes.coordinator import Caller, Owner, Running, claim, refusal, run_job, submit
 
 pytestmark = pytest.mark.slow
@@ -30,7 +31,9 @@ class FullDisk:
     def __init__(self, inner: Objects) -> None:
         self.inner = inner
         self.full = False
-        self.get, self.paths, self.delete = inner.get, inner.paths, inner.delete
+
+    def __getattr__(self, name):
+        return getattr(self.inner, name)
 
     def put(self, path: str, data: bytes) -> None:
         if self.full:
@@ -90,7 +93,7 @@ async def test_a_result_over_the_jobs_bound_is_refused(owner: Owner, alice: Call
     assert (await refusal(worker.upload(job, "result", bytes(6 << 20)))).reason is Reason.TOO_LARGE
 
 
-async def test_an_upload_that_outlives_its_claim_changes_nothing(owner: Owner, alice: Caller, worker: Caller) -> None:
+async def test_an_upload_that_outlives_its_claim_changes_nothing(running, owner, alice, worker) -> None:
     job = await run_job(owner, alice)
     await claim(worker)
     cancelled = asyncio.Event()
@@ -98,6 +101,7 @@ async def test_an_upload_that_outlives_its_claim_changes_nothing(owner: Owner, a
     async def chunks() -> AsyncIterator[pb.UploadChunk]:
         yield pb.UploadChunk(start=pb.UploadStart(job_id=job, kind="result"))
         yield pb.UploadChunk(data=b"late")
+        await eventually(lambda: running.server.artifacts._uploads)
         await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
         cancelled.set()
         yield pb.UploadChunk(finish=pb.UploadFinish(size=4, sha256=hashlib.sha256(b"late").digest()))

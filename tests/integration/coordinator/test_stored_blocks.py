@@ -170,7 +170,8 @@ async def test_urls_are_asked_for_in_groups_and_again_after_a_failure_or_a_minut
     assert (await urls.of(1), asked[4:]) == ("1", [0])
 
 
-async def test_no_other_block_replaces_one_of_a_complete_data_set(alice, bucket):
+async def test_no_other_block_replaces_one_of_a_complete_data_set(running, alice, bucket):
+    await running.server.records.settle()
     other, before = bytes(1000), dict(bucket.objects)
     async with transfer(alice) as blocks:
         assert await reason(blocks.write(1, hashlib.sha256(other).digest(), other)) == "DIGEST"

@@ -1,7 +1,6 @@
-"""A restored coordinator uses the copies of heirs and members, and lets no retired key destroy data."""
+"""A restored coordinator uses the headers of heirs and members, and lets no retired key destroy data."""
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -10,7 +9,6 @@ from keyquorum.data.store import Store
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
-from tests.support.keys.erasures import DOWN
 from tests.support.keys.held_requests import rotate
 from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
 from tests.support.restores.data import (
@@ -18,22 +16,19 @@ from tests.support.restores.data import (
     backed_up,
     opened,
     pushed,
-    recover,
     restore,
     stored_epoch,
-    without_timers,
 )
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import announce
-from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["owners", "scene", "upgraded_cluster", "with_bob", "without_timers"]
+__all__ = ["owners", "scene", "upgraded_cluster", "with_bob"]
 pytestmark = pytest.mark.slow
 
 FOR_ALICE = 'acts_for = "alice"\n'
 
 
-async def test_a_members_copy_counts_although_the_backup_lacks_the_team(scene, tmp_path):
+async def test_a_members_header_counts_although_the_backup_lacks_the_team(scene, tmp_path):
     backup = await pushed(scene, tmp_path)
     async with connect(scene) as alice, bobs_profile(scene, FOR_ALICE) as bob:
         await alice.team_add("bob", until="1d", actions=["store", "decrypt", "encrypt"])
@@ -41,13 +36,12 @@ async def test_a_members_copy_counts_although_the_backup_lacks_the_team(scene, t
         await alice.team_remove("bob")
     await _destroy(scene, 2)
     await restore(scene, backup)
-    assert await recover(scene)
     assert await opened(connect(scene), tmp_path) == "x"
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("transfers", [1, 2])
-async def test_an_heirs_copy_counts_although_the_backup_lacks_the_transfer(scene, owners, tmp_path, transfers):
+async def test_an_heirs_header_counts_although_the_backup_lacks_the_transfer(scene, owners, tmp_path, transfers):
     backup, last = await pushed(scene, tmp_path), owners.alice
     if transfers == 2:
         await owners.transfer(owners.alice, last := owners.new("carl"))
@@ -57,7 +51,6 @@ async def test_an_heirs_copy_counts_although_the_backup_lacks_the_transfer(scene
         await bob.data_rewrap("d")
     await _destroy(scene, 2)
     await restore(scene, backup)
-    assert await recover(scene)
     assert await opened(bobs_profile(scene, FOR_ALICE), tmp_path) == "x"
 
 
@@ -73,26 +66,6 @@ async def test_a_key_that_was_retired_after_the_backup_destroys_nothing(scene, o
         call = announce(alice, false) if harm == "replace" else Store(alice._session).remove(real, 0)
         await fails(Reason.UNKNOWN_OWNER, call)
     assert await stored_epoch(scene, backup) == 2
-
-
-async def test_a_copy_of_an_erased_epoch_hides_no_good_one(scene, tmp_path, monkeypatch):
-    backup = await pushed(scene, tmp_path)
-    async with connect(scene) as alice:
-        await alice.data_rewrap("d")
-        await alice.data_pull("d", tmp_path / "3.kqs")
-        await rotate(scene)
-        await alice.data_rewrap("d")
-    await restore(scene, backup)
-    async with connect(scene) as alice:
-        await alice.data_push(tmp_path / "3.kqs")
-    await rotate(scene)
-    await _destroy(scene, 2)
-    await restore(scene, backup)
-    # A liar withholds its receipt, so epoch 4 is not marked as destroyed.
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.destroy.Destroying._finish", AsyncMock(side_effect=DOWN))
-    await refusal(_destroy(scene, 4))
-    assert await recover(scene)
-    assert await stored_epoch(scene, backup) == 3
 
 
 async def test_several_missed_erasures_are_learned(scene):

@@ -8,10 +8,10 @@ from keyquorum_coordinator.jobs import revocations
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
 from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
-from tests.support.restores.data import lie, next_list, pushed, restore, stored_epoch, without_timers
+from tests.support.restores.data import lie, next_list, pushed, restore, stored_epoch
 from tests.support.rights.stored_data import announce
 
-__all__ = ["scene", "upgraded_cluster", "without_timers"]
+__all__ = ["scene", "upgraded_cluster"]
 pytestmark = pytest.mark.slow
 
 

@@ -7,14 +7,12 @@ import sqlite3
 import time
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from keyquorum.admin.operators.revocations import successor
-from keyquorum_coordinator.data import catalogue, header_copies
-from keyquorum_coordinator.data.header_copies import HeaderCopies
+from keyquorum_coordinator.data import catalogue
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.revocations import Revocation
@@ -60,8 +58,7 @@ async def moved(scene, tmp_path):
         restore = backed_up(scene)
         await rotate(scene)
         await client.data_rewrap("d")
-    copies = Path(scene.running.config.store_place, "headers", digest)
-    return SimpleNamespace(restore=restore, digest=digest, copies=copies)
+    return SimpleNamespace(restore=restore, digest=digest)
 
 
 async def stored_epoch(scene, moved):
@@ -72,20 +69,10 @@ async def restore(scene, moved):
     await moved.restore()
     scene.operator = scene.running.caller("operator", "olga")
     await scene.running.server.sequencer.writable()
+    await scene.running.server.catching_up.wait()
     for name in scene.committee.ids:
         await scene.probe(name)
     await scene.running.server.tending._learning.learn()
-
-
-async def recover(scene):
-    server = scene.running.server
-    return await HeaderCopies(server.database, server._objects).recover(server._check_copy)
-
-
-@pytest.fixture(autouse=True)
-def without_timers(monkeypatch):
-    monkeypatch.setattr(header_copies, "_LOOK_SECONDS", 3600)
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
 
 
 async def pushed(scene, folder):
@@ -103,19 +90,6 @@ async def opened(connecting, folder):
         await client.data_pull("d", folder / "pulled.kqs")
         await client.decrypt(folder / "pulled.kqs", folder / "opened")
     return (folder / "opened").read_text()
-
-
-@pytest.fixture
-async def lost(scene, moved):
-    """Only the object store has the data set."""
-    await scene.running.server.database.write(partial(catalogue.forget, moved.digest))
-    return moved
-
-
-def objects(scene, digest):
-    return {
-        each for each in Path(scene.running.config.store_place).rglob("*") if digest in str(each) and each.is_file()
-    }
 
 
 def lie(scene, patch, topics, *, one_away=False):

@@ -28,7 +28,6 @@ def dora(owners):
 @pytest.fixture
 async def heir(owners, dora, monkeypatch):
     """Alice's client for the name dora, which she has inherited."""
-    monkeypatch.setattr("keyquorum_coordinator.ledger.heirs._FRESH_SECONDS", 0)
     await owners.transfer(dora, owners.alice)
     monkeypatch.setenv("KEYQUORUM_FOR", "dora")
     async with connect(owners.scene) as client:

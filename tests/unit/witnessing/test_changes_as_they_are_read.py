@@ -62,7 +62,7 @@ def test_a_failing_disk_gives_no_verdict_on_a_change(three, monkeypatch, module,
     change, index, node = make(three), three.ledger.size, three.nodes[ME]
     three.ledger.enter(change)
     with monkeypatch.context() as patched:
-        patched.setattr(module, "judge", failing_disk)
+        patched.setattr("keyquorum_core.changes.rules.judge", failing_disk)
         assert_fails_with_the_disk(show, three, [ME])
     assert node.reader.read == index
     show(three, [ME])

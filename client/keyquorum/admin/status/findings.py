@@ -28,6 +28,8 @@ _ROTATION_WARNING = 3600
 _NAMED_DELEGATIONS = 8
 _REPORTED_ELSEWHERE = ("collateral", "rotation", "erasure", "waiting", "grant", "service")
 """The kinds of ends whose findings say more than the calendar: what is missing, or what depends on them."""
+_UNAVAILABLE = ("lost", "rebuilding")
+"""The problems of the coordinator's storage under which acknowledged data cannot be had."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +78,8 @@ def find(
 
     ``version`` is the coordinator's version, and ``ending`` has the roster and certificates that end soon.
     """
-    found = [*of_keys, *(Finding(False, store[:32], why[:512]) for store, why in storage_problems.items())]
+    found = list(of_keys)
+    found += [Finding(about in _UNAVAILABLE, about[:32], why[:768]) for about, why in storage_problems.items()]
     found += [
         Finding(
             False,

@@ -324,6 +324,10 @@ class Dispatcher:
             job.job_id, job.worker, f"worker {job.worker} could not run it", error=shown, counts=True, seat=job.seat
         )
 
+    def wake(self) -> None:
+        """Look for ready jobs now."""
+        self._woken.set()
+
     def approved(self) -> None:
         """Someone has approved a release: offer the jobs that lacked approvals again."""
         self._held_up = {job: each for job, each in self._held_up.items() if each.error.reason is not Reason.APPROVAL}

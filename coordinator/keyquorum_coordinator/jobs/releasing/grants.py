@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from sqlalchemy import delete, func, or_, select
+from sqlalchemy import func, or_, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import catalogue, kept_headers
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
@@ -62,9 +63,9 @@ class Grants:
             )
         return header
 
-    async def add(self, caller: str, envelope: bytes, check_signer: _CheckSigner | None = None) -> None:
-        """Store a grant for the caller's data. ``check_signer`` gets the data's owner and the grant's signer. Raises
-        ``NOT_FOUND``, ``SIGNATURE…`` and ``QUOTA``."""
+    async def add(self, caller: str, envelope: bytes, check_signer: _CheckSigner | None = None) -> str:
+        """Store a grant for the caller's data, and return its id. ``check_signer`` gets the data's owner and the
+        grant's signer. Raises ``NOT_FOUND``, ``SIGNATURE…`` and ``QUOTA``."""
         header = DataSetHeader.open(await self.find(caller, caller, Grant.peek(envelope).data_sha256))
         grant = Grant.open(envelope, header)
         if check_signer is not None:
@@ -72,7 +73,7 @@ class Grants:
 
         def store(session: Session) -> None:
             own = GrantRow.owner == caller
-            session.execute(delete(GrantRow).where(own, GrantRow.not_after < int(self._clock()) - _KEPT_SECONDS))
+            things.delete_all(session, things.GRANT, own, GrantRow.not_after < int(self._clock()) - _KEPT_SECONDS)
             if session.get(GrantRow, grant.id) is not None:
                 return
             if session.execute(select(func.count()).where(own)).scalar_one() >= _MAX_GRANTS:
@@ -88,8 +89,10 @@ class Grants:
                     revoked=False,
                 )
             )
+            things.changed(session, things.GRANT, grant.id)
 
         await self._database.write(store)
+        return grant.id
 
     async def owner_of(self, caller: str, grant_id: str) -> PublicIdentity | None:
         """The identity that has sealed the data of the caller's grant. None if there is no such grant or data."""
@@ -108,6 +111,7 @@ class Grants:
                     Reason.NOT_FOUND, "you have made no such grant", next_step="See `keyquorum grant list`."
                 )
             row.revoked = True
+            things.changed(session, things.GRANT, grant_id)
 
         await self._database.write(mark)
 

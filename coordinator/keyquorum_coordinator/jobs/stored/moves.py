@@ -24,6 +24,7 @@ from keyquorum_coordinator.jobs.stored.states import (
     is_legal,
 )
 from keyquorum_coordinator.ledger.outbox import enter
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
 from keyquorum_coordinator.storage.plain import within
@@ -117,6 +118,8 @@ def move(
     check_move(row.job_id, JobState(row.state), to)
     if to is JobState.READY and row.state in HELD:
         seats.clear(session, row.job_id)
+    elif to is JobState.READY or to in FINAL:  # an attempt that is lost with the database is repeated
+        things.changed(session, things.JOB, row.job_id)
     row.state = to
     row.updated_at = now
     if error is not None and to in FINAL:
@@ -147,6 +150,7 @@ def cancel(session: Session, row: JobRow, now: int, why: str) -> None:
         return
     if row.keeps_output and row.state in (JobState.RUNNING, JobState.UPLOADING):
         row.cancelling = why[:MAX_DETAIL]
+        things.changed(session, things.JOB, row.job_id)
         row.updated_at = now
         append(session, row, now, "cancelled: the worker delivers the log and the output so far", None)
     else:

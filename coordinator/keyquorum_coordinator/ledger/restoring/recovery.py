@@ -56,12 +56,9 @@ class Holder:
 
 
 class Recovery:
-    """Fetches lost leaves of ``log``, and adds them. ``on_added`` then gets them."""
+    """Fetches lost leaves of ``log``, and adds them."""
 
-    def __init__(
-        self, log: Log, request_ids: RequestIds, on_added: Callable[[Sequence[bytes]], None] = lambda leaves: None
-    ) -> None:
-        self._on_added = on_added
+    def __init__(self, log: Log, request_ids: RequestIds) -> None:
         self._ledger = log
         self._request_ids = request_ids
         self._name = log_name(log.keys)
@@ -117,7 +114,6 @@ class Recovery:
             _log.warning("ledger.copy_not_used", source=source, reason=str(error.reason), message=error.message)
             return False
         _log.warning("ledger.recovered", source=source, first=first, end=target.checkpoint.size)
-        self._on_added(leaves)
         return True
 
     def add(self, first: int, leaves: Sequence[bytes], target: SignedCheckpoint) -> None:

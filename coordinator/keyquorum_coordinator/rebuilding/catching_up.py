@@ -1,0 +1,254 @@
+"""Reads the records that the database lacks. A start, a restore and a failover all continue from its position."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from functools import partial
+from typing import Final
+
+from sqlalchemy import func, select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.ledger import authority
+from keyquorum_coordinator.ledger.authority import Authority
+from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.legacy.header_copies import adopt_header_copies
+from keyquorum_coordinator.rebuilding import losses
+from keyquorum_coordinator.rebuilding.checks import RecordChecks
+from keyquorum_coordinator.rebuilding.merging import merge
+from keyquorum_coordinator.rebuilding.unrecorded import is_store_old, note_unrecorded
+from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.index_tables import LossRow, PositionRow, RecordRow
+from keyquorum_coordinator.storage.objects import ObjectStorage, stored
+from keyquorum_coordinator.storage.records import Records, newest_number
+from keyquorum_coordinator.storage.things import Kind, Thing
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordName, folder_of
+from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.waiting import set_within
+
+__all__ = ["CatchingUp"]
+
+_POSITION: Final = "store"
+_FIRST: Final = things.CHANGE, things.ROSTER, things.DATA_SET
+"""The other kinds are checked against these."""
+_STORED: Final = (
+    "Jobs/", "Artifacts/", "Workers/", "DataStore/", "Services/", "Reviews/", "DataNotices/ListUses",
+    "Sealing/GetJobData", "Sealing/FindData", "Sealing/AddGrant", "Sealing/ListGrants", "Sealing/RevokeGrant",
+)  # fmt: skip
+_OF_KEYS: Final = ("Keys/", "Sealing/GetKey", "DataNotices/")
+_PARALLEL: Final = 8
+_LEAVES: Final = 1024
+_PATIENCE: Final = 5.0
+_RETRY_SECONDS: Final = 1.0
+_LOOK_SECONDS: Final = 600.0
+"""How often the position moves on, so that the next start lists little."""
+
+_log = logger()
+
+
+class CatchingUp:
+    """``on_change`` is called whenever the database has got something, or has caught up."""
+
+    def __init__(
+        self,
+        database: Database,
+        objects: ObjectStorage,
+        records: Records,
+        checks: RecordChecks,
+        sequencer: Sequencer,
+        followed: Authority,
+        *,
+        clock: Callable[[], float] = time.time,
+        on_change: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._database = database
+        self._objects = objects
+        self._records = records
+        self._checks = checks
+        self._sequencer = sequencer
+        self._authority = followed
+        self._clock = clock
+        self._on_change = on_change
+        self._caught_up = asyncio.Event()
+        self._waking = asyncio.Event()
+        self._merged = 0
+        self._trouble = ""
+        self._first_leaf: int | None = None
+        """Where the database stood in the ledger when it was found. None once the later leaves were compared."""
+
+    async def note_position(self) -> None:
+        """Call this before the ledger is followed."""
+        self._first_leaf = await self._database.read(partial(_position, authority.POSITION))
+
+    async def admit(self, method: str) -> None:
+        """Wait a moment if an old database would answer this call wrongly. Raises :class:`UnavailableError` if it still
+        would."""
+        name = method.removeprefix("/keyquorum.v1.")
+        if not name.startswith((*_STORED, *_OF_KEYS)) or self._is_current():
+            return
+        # Keys are also learned from custodians, so they do not wait for a store that is away.
+        can_do_without = not name.startswith(_STORED)
+        if not (can_do_without and self._trouble):
+            await set_within(self._caught_up, _PATIENCE)
+        if can_do_without and (self._trouble or not self._merged):
+            return
+        if not self._is_current():
+            raise UnavailableError(
+                Reason.STORAGE if self._trouble else Reason.UNAVAILABLE,
+                "the coordinator is comparing its database with its store",
+                actual=self._progress(),
+                next_step="Try again in a moment. `keyquorum cluster status` shows the progress",
+            )
+
+    async def wait(self) -> None:
+        """Wait until the database has caught up. Whatever expires or deletes something must do that first."""
+        while not self._is_current():
+            await self._caught_up.wait()
+
+    async def problems(self) -> dict[str, str]:
+        """For the status. Raises ``STORAGE``."""
+        found = {} if self._is_current() else {"rebuilding": f"jobs and data wait: {self._progress()}"}
+        if lost := await self._database.read(partial(losses.summary, int(self._clock()))):
+            found["lost"] = lost
+        return found
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        is_due = False
+        while True:
+            self._waking.clear()
+            try:
+                is_due |= not self._records.is_current
+                await self._catch_up(is_news=is_due)
+                if is_due:
+                    await self._complete_store()
+                await self._compare_with_ledger()
+                is_due = False
+            except KeyquorumError as error:
+                trouble = f"{error.message}: {error.actual}" if error.actual else error.message
+                if trouble != self._trouble:
+                    _log.error("rebuild.delayed", reason=str(error.reason), message=trouble)
+                self._trouble = trouble
+                await asyncio.sleep(_RETRY_SECONDS)
+            else:
+                await set_within(self._waking, _LOOK_SECONDS if self._first_leaf is None else _RETRY_SECONDS)
+
+    def _is_current(self) -> bool:
+        if self._records.is_current:
+            return True
+        self._caught_up.clear()
+        self._waking.set()
+        return False
+
+    def _progress(self) -> str:
+        return self._trouble or f"{self._merged} records were read so far"
+
+    async def _catch_up(self, *, is_news: bool) -> None:
+        position = await self._database.read(partial(_position, _POSITION))
+        server = self._database.server
+        reached = await self._database.read(_highest_number)
+        before = self._merged
+        unusable = await self._database.read(_unusable) if is_news else []
+        for kinds in (_FIRST, [each for each in things.KINDS.values() if each not in _FIRST]):
+            await self._take(unusable, kinds)
+            async for names in self._listed(position):
+                await self._take(names, kinds)
+        if is_news:
+            await adopt_header_copies(self._database, self._objects, self._checks.check_sealer)
+        if not await self._database.write(partial(self._move_on, server, reached if self._merged == before else None)):
+            raise UnavailableError(Reason.STORAGE, "another database server has taken over meanwhile")
+        self._records.caught_up = server
+        self._trouble = ""
+        self._caught_up.set()
+        if self._merged > before:
+            _log.warning("rebuild.done", records=self._merged - before)
+        if is_news or self._merged > before:
+            self._on_change()
+
+    async def _listed(self, position: int) -> AsyncIterator[list[RecordName]]:
+        """The names after the position, in order, one folder at a time."""
+        folders = [int(each) for each in await stored(self._objects.folders, PREFIX) if each.isdecimal()]
+        for folder in sorted(each for each in folders if each >= folder_of(position + 1)):
+            names = map(RecordName.of, await stored(self._objects.paths, f"{PREFIX}/{folder}"))
+            yield sorted(each for each in names if each is not None and each.number > position)
+
+    async def _take(self, names: Sequence[RecordName], kinds: Collection[Kind]) -> None:
+        wanted = [each for each in names if things.KINDS.get(each.kind) in kinds]
+        unknown = await self._database.read(partial(_unknown, wanted)) if wanted else []
+        for first in range(0, len(unknown), _PARALLEL):
+            some = unknown[first : first + _PARALLEL]
+            contents = await asyncio.gather(*(stored(self._read, each) for each in some))
+            for name, content in zip(some, contents, strict=True):
+                if content is not None:  # otherwise a later record has replaced it
+                    await self._merge(name, content)
+
+    def _read(self, name: RecordName) -> bytes | None:
+        try:
+            return self._objects.get(name.path, 0, MAX_RECORD + 1)
+        except FileNotFoundError:
+            return None
+
+    async def _merge(self, name: RecordName, content: bytes) -> None:
+        thing = Thing(things.KINDS[name.kind], name.id)
+        try:
+            record = await asyncio.to_thread(Record.parse, content)
+            await self._checks.check(thing, record)
+            await self._database.write(partial(merge, thing, name.number, record.tables))
+        except UnavailableError:
+            raise
+        except KeyquorumError as error:
+            what = f"{await self._database.read(partial(losses.describe, thing))}: {error.message}"
+            _log.error("rebuild.lost", what=what, record=name.path, reason=str(error.reason))
+            await self._database.write(partial(losses.note, thing, what, int(self._clock()), number=name.number))
+        else:
+            self._merged += 1
+
+    def _move_on(self, server: str, reached: int | None, session: Session) -> bool:
+        """The database has all records up to ``reached``, by default up to its highest one."""
+        number = _highest_number(session) if reached is None else reached
+        if self._database.server != server:
+            return False
+        if number > _position(_POSITION, session):
+            session.merge(PositionRow(name=_POSITION, number=number, source="", time=0))
+        return True
+
+    async def _complete_store(self) -> None:
+        is_old = await is_store_old(self._database, self._objects)
+        await note_unrecorded(self._database, self._objects, int(self._clock()), everything=is_old)
+
+    async def _compare_with_ledger(self) -> None:
+        """Name what the leaves since the database's position promise, and no record has brought back."""
+        start = self._first_leaf
+        if start is None or self._sequencer.problem is not None:
+            return
+        await self._authority.current(sure=True)
+        size = self._sequencer.latest.checkpoint.size
+        for first in range(start, size, _LEAVES):
+            changes, jobs = losses.among_leaves(await self._sequencer.leaves(first, min(size, first + _LEAVES)))
+            # From the ledger's start, the jobs that an earlier release has deleted would all seem lost.
+            find = partial(losses.find_missing, changes, jobs if start else [], int(self._clock()))
+            for what in await self._database.write(find) if changes or jobs else ():
+                _log.error("rebuild.lost", what=what)
+        self._first_leaf = None
+
+
+def _position(name: str, session: Session) -> int:
+    return session.scalar(select(PositionRow.number).filter_by(name=name)) or 0
+
+
+def _highest_number(session: Session) -> int:
+    return session.scalar(select(func.max(RecordRow.number))) or 0
+
+
+def _unusable(session: Session) -> list[RecordName]:
+    """The store may have been repaired since."""
+    rows = session.execute(select(LossRow.number, LossRow.kind, LossRow.id).where(LossRow.number > 0))
+    return sorted(RecordName(*each) for each in rows)
+
+
+def _unknown(names: Sequence[RecordName], session: Session) -> list[RecordName]:
+    return [each for each in names if newest_number(session, Thing(things.KINDS[each.kind], each.id)) < each.number]

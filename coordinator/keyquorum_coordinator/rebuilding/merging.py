@@ -1,0 +1,164 @@
+"""Enters a verified record into the database. Call this inside a transaction.
+
+Invariant: a record changes only rows, and deletes no ciphertext. It never takes back a job's end, a rewrap, an
+erasure or a revocation that the database has, whatever its number is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from sqlalchemy import delete, select, update
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.data import catalogue
+from keyquorum_coordinator.jobs import ended
+from keyquorum_coordinator.jobs.stored.leaves import result_leaf
+from keyquorum_coordinator.jobs.stored.states import FINAL
+from keyquorum_coordinator.keys.epochs import EPOCH_STATES, retire_earlier
+from keyquorum_coordinator.ledger.authority import TopicTable
+from keyquorum_coordinator.ledger.contents import any_row
+from keyquorum_coordinator.ledger.outbox import enter
+from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.storage.database import BulletinRow, JobRow, KeyRow, RosterRow
+from keyquorum_coordinator.storage.errors import load_error
+from keyquorum_coordinator.storage.index_tables import LossRow, RecordRow
+from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.records import newest_number
+from keyquorum_coordinator.storage.sealing_tables import GrantRow
+from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_coordinator.storage.things import Tables, Thing
+from keyquorum_core.errors import MalformedError, Reason
+
+__all__ = ["merge"]
+
+_Row = dict[str, Any]
+
+
+def merge(thing: Thing, number: int, tables: Tables, session: Session) -> None:
+    """Raises :class:`MalformedError` if the rows contradict each other."""
+    if newest_number(session, thing) >= number:
+        return
+    same = {"kind": thing.kind.name, "id": thing.id}
+    # The earlier records go. A change that has no number yet was never acknowledged.
+    session.execute(delete(RecordRow).filter_by(**same, number=0))
+    session.execute(update(RecordRow).filter_by(**same).values(settled=False))
+    session.execute(delete(LossRow).filter_by(**same))
+    session.add(RecordRow(**same, number=number, settled=True))
+    session.flush()
+    try:
+        is_taken = _MERGES.get(thing.kind, _replace)(session, thing, tables) if tables else _delete(session, thing)
+        session.flush()
+    except IntegrityError:
+        raise MalformedError(Reason.MALFORMED, "the rows of the record contradict each other") from None
+    if not is_taken:
+        things.changed(session, thing.kind, thing.id)
+
+
+def _replace(session: Session, thing: Thing, tables: Tables) -> bool:
+    """Each such function returns false if the database knows better."""
+    things.replace_rows(session, thing, tables)
+    return True
+
+
+def _delete(session: Session, thing: Thing) -> bool:
+    if thing.kind in (things.CHANGE, things.ROSTER, things.POLICY, things.EPOCH):  # these are never deleted
+        return False
+    things.delete_rows(session, thing)
+    return True
+
+
+def _merge_change(session: Session, thing: Thing, tables: Tables) -> bool:
+    row: _Row = tables["changes"][0]
+    if session.scalar(select(ChangeRow.size).filter_by(content_sha256=thing.id)) is None:
+        session.add(any_row(row["content"], row["stored_at"]))
+    return True
+
+
+def _merge_roster(session: Session, thing: Thing, tables: Tables) -> bool:
+    if session.get(RosterRow, thing.id) is None:
+        things.replace_rows(session, thing, tables)
+    return True
+
+
+def _merge_policy(session: Session, thing: Thing, tables: Tables) -> bool:
+    row: _Row = tables["bulletins"][0]
+    present = session.execute(select(BulletinRow.version, BulletinRow.digest).filter_by(kind=thing.id)).first()
+    if present is not None and present.version >= row["version"]:
+        return bool(present.digest == row["digest"])
+    return _replace(session, thing, tables)
+
+
+def _merge_epoch(session: Session, thing: Thing, tables: Tables) -> bool:
+    row: _Row = tables["keys"][0]
+    present = session.get(KeyRow, (row["key_id"], row["epoch"]))
+    if present is not None and (present.ceremony_id != thing.id or _age(present.state) > _age(row["state"])):
+        return False
+    things.replace_rows(session, thing, tables)
+    retire_earlier(within(session), row["key_id"], row["created_at"])
+    return True
+
+
+def _age(state: str) -> int:
+    return EPOCH_STATES.index(state)
+
+
+def _merge_data_set(session: Session, thing: Thing, tables: Tables) -> bool:
+    row: _Row = tables["data_sets"][0]
+    present = session.execute(select(DataSetRow.epoch, DataSetRow.created_at).filter_by(digest=thing.id)).first()
+    # A data set that was removed can be pushed again with an earlier header.
+    if present is not None and present.epoch > row["epoch"] and present.created_at >= row["created_at"]:
+        return False
+    holder = session.scalar(select(DataSetRow.digest).filter_by(owner=row["owner"], name=row["name"]))
+    if holder not in (None, thing.id):
+        catalogue.unname(str(holder), session)
+    things.replace_rows(session, thing, tables)
+    return True
+
+
+def _merge_grant(session: Session, thing: Thing, tables: Tables) -> bool:
+    if session.scalar(select(GrantRow.revoked).filter_by(grant_id=thing.id)):
+        return bool(tables["grants"][0]["revoked"])
+    things.replace_rows(session, thing, tables)
+    ended.mark_grants(session, TopicTable(within(session)), GrantRow.grant_id == thing.id)
+    return True
+
+
+def _merge_service(session: Session, thing: Thing, tables: Tables) -> bool:
+    if session.scalar(select(ServiceRow.revoked).filter_by(service_id=thing.id)):
+        return bool(tables["services"][0]["revoked"])
+    things.replace_rows(session, thing, tables)
+    ended.mark_services(session, TopicTable(within(session)), ServiceRow.service_id == thing.id)
+    return True
+
+
+def _merge_job(session: Session, thing: Thing, tables: Tables) -> bool:
+    row: _Row = tables["jobs"][0]
+    present = session.execute(select(JobRow.state, JobRow.statement).filter_by(job_id=thing.id)).first()
+    if present is not None and present.state in FINAL:
+        is_same_end = (row["state"], row["statement"]) == tuple(present)
+        # An old database can end a job whose result it has missed.
+        has_missed_result = present.statement is None and row["statement"] is not None and row["state"] in FINAL
+        if not (is_same_end or has_missed_result):
+            return False
+    things.replace_rows(session, thing, tables)
+    if row["state"] in FINAL:  # the leaf may have been lost with the outbox
+        job = session.get_one(JobRow, thing.id)
+        enter(session, result_leaf(session, job, job.updated_at, load_error(job.error)), thing.id)
+    return True
+
+
+_MERGES: Final[dict[things.Kind, Callable[[Session, Thing, Tables], bool]]] = {
+    things.CHANGE: _merge_change,
+    things.ROSTER: _merge_roster,
+    things.POLICY: _merge_policy,
+    things.EPOCH: _merge_epoch,
+    things.DATA_SET: _merge_data_set,
+    things.GRANT: _merge_grant,
+    things.SERVICE: _merge_service,
+    things.JOB: _merge_job,
+}

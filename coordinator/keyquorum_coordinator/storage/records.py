@@ -1,0 +1,162 @@
+"""Writes the record of each changed thing to the object store (docs/spec/records.md).
+
+Invariants:
+
+- A caller hears of success only after :meth:`Records.save`. So what was acknowledged outlasts the database.
+- The database knows a record's name before the store has it. So a name that it does not know is from its lost future.
+- No record is written before the database has caught up with the store. So a later record has a higher number.
+- A thing's earlier records are deleted, because old headers must be erasable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+from weakref import WeakValueDictionary
+
+from sqlalchemy import delete, select, update
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.index_tables import RecordRow
+from keyquorum_coordinator.storage.objects import ObjectStorage, stored
+from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.storage.things import KINDS, Kind, Thing, rows_of
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_runtime.blocks.records import Record, RecordName
+from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.waiting import set_within
+
+__all__ = ["Records", "newest_number"]
+
+_AT_ONCE: Final = 64
+_PARALLEL: Final = 4
+_GATHER_SECONDS: Final = 0.5
+"""Records that are saved within this time share the transaction that settles them."""
+_LOOK_SECONDS: Final = 5.0
+_VERSIONS: Final = "SELECT number, settled FROM records WHERE kind = ? AND id = ? ORDER BY number"
+_NUMBER: Final = """
+UPDATE records SET number = 1 + (
+    SELECT max(highest) FROM (SELECT max(number) AS highest FROM records UNION SELECT max(number) FROM losses) AS taken
+) WHERE kind = ? AND id = ? AND number = 0
+"""
+_UNSETTLED: Final = select(RecordRow.kind, RecordRow.id).filter_by(settled=False).distinct().limit(_AT_ONCE)
+
+_log = logger()
+
+
+def newest_number(session: Session, thing: Thing) -> int:
+    """The number of the thing's newest record. 0 if it has none."""
+    versions = _versions(thing, within(session))
+    return int(versions[-1][0]) if versions else 0
+
+
+class Records:
+    """Methods raise :class:`UnavailableError` (``STORAGE``)."""
+
+    def __init__(self, database: Database, objects: ObjectStorage, cluster_id: str) -> None:
+        self._database = database
+        self._objects = objects
+        self._cluster_id = cluster_id
+        self.caught_up: str | None = None
+        """The value of :attr:`Database.server` for which the database has all that the store has."""
+        self._written = set[RecordName]()
+        """The records that the store has, and that are not settled yet."""
+        self._locks: WeakValueDictionary[Thing, asyncio.Lock] = WeakValueDictionary()
+        self._waking = asyncio.Event()
+
+    @property
+    def is_current(self) -> bool:
+        return self.caught_up == self._database.server
+
+    async def save(self, kind: Kind, own_id: str) -> None:
+        """Return when the store has all changes of this thing that were committed before the call."""
+        await self._save(Thing(kind, own_id), is_asked=True)
+        self._waking.set()
+
+    async def save_if_changed(self, kind: Kind, own_id: str) -> None:
+        """As :meth:`save`, and cheaper if there is usually nothing to do."""
+        thing = Thing(kind, own_id)
+        if self._lacks(thing, await self._database.read_plain(partial(_versions, thing))):
+            await self.save(kind, own_id)
+
+    async def run(self) -> None:
+        """Save the things for which no caller waits, and delete earlier records. Runs until it is cancelled."""
+        while True:
+            await set_within(self._waking, _LOOK_SECONDS)
+            await asyncio.sleep(_GATHER_SECONDS)
+            self._waking.clear()
+            try:
+                while self.is_current and await self.settle():
+                    pass
+            except KeyquorumError as error:
+                _log.error("records.delayed", reason=str(error.reason), message=error.message)
+
+    async def settle(self) -> bool:
+        """Do that for some things. Returns whether there may be more."""
+        unsettled = await self._database.read(lambda session: session.execute(_UNSETTLED).all())
+        things = [Thing(KINDS[kind], own_id) for kind, own_id in unsettled]
+        if not things:
+            return False
+        saved: list[RecordName] = []
+        for first in range(0, len(things), _PARALLEL):
+            saved += filter(None, await asyncio.gather(*map(self._save, things[first : first + _PARALLEL])))
+        if earlier := await self._database.read(partial(_earlier, saved)):
+            await stored(self._objects.delete, [each.path for each in earlier])
+        await self._database.write(partial(_settle, saved, earlier))
+        self._written.difference_update(saved, earlier)
+        return len(things) == _AT_ONCE
+
+    async def _save(self, thing: Thing, *, is_asked: bool = False) -> RecordName | None:
+        """Returns the thing's newest record, if it has one."""
+        async with self._locks.setdefault(thing, asyncio.Lock()):
+            name, record = await self._database.write(partial(self._take, thing, is_asked))
+            if name is not None and record is not None:
+                await stored(lambda: self._objects.put(name.path, record.encode()))
+                self._written.add(name)
+            return name
+
+    def _take(self, thing: Thing, is_asked: bool, session: Session) -> tuple[RecordName | None, Record | None]:
+        """Number the thing's changes. Returns the name of its newest record, and the record unless the store has it."""
+        database = within(session)
+        if not self.is_current:
+            raise UnavailableError(
+                Reason.STORAGE, "the coordinator's database is catching up with its store", next_step="Try again"
+            )
+        database.execute(_NUMBER, (thing.kind.name, thing.id))
+        if is_asked:  # its owner has made it again, or removed it
+            database.execute("DELETE FROM losses WHERE kind = ? AND id = ?", (thing.kind.name, thing.id))
+        versions = _versions(thing, database)
+        if not versions:
+            return None, None
+        name = RecordName(versions[-1][0], thing.kind.name, thing.id)
+        return name, Record(self._cluster_id, rows_of(session, thing)) if self._lacks(thing, versions) else None
+
+    def _lacks(self, thing: Thing, versions: Sequence[tuple[int, bool]]) -> bool:
+        """Whether the store may lack the thing's present state."""
+        if not versions:
+            return False
+        number, is_settled = versions[-1]
+        return not versions[0][0] or not (is_settled or (number, thing.kind.name, thing.id) in self._written)
+
+
+def _versions(thing: Thing, database: Statements) -> Sequence[tuple[int, bool]]:
+    return database.execute(_VERSIONS, (thing.kind.name, thing.id)).fetchall()
+
+
+def _earlier(names: Sequence[RecordName], session: Session) -> list[RecordName]:
+    return [
+        name._replace(number=number)
+        for name in names
+        for number, _ in _versions(Thing(KINDS[name.kind], name.id), within(session))
+        if 0 < number < name.number
+    ]
+
+
+def _settle(saved: Sequence[RecordName], deleted: Sequence[RecordName], session: Session) -> None:
+    for name in deleted:
+        session.execute(delete(RecordRow).filter_by(**name._asdict()))
+    for name in saved:
+        session.execute(update(RecordRow).filter_by(**name._asdict()).values(settled=True))

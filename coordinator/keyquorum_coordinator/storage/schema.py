@@ -1,0 +1,22 @@
+"""All tables of the coordinator's database."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from keyquorum_coordinator.storage import (  # noqa: F401 - they fill Base
+    change_table,
+    collateral_table,
+    data_tables,
+    evidence_tables,
+    index_tables,
+    rank_tables,
+    review_tables,
+    sealing_tables,
+    service_tables,
+)
+from keyquorum_coordinator.storage.database import Base
+
+__all__ = ["TABLES"]
+
+TABLES: Final = Base.metadata

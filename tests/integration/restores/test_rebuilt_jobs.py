@@ -1,0 +1,180 @@
+"""Acknowledged jobs outlast the coordinator's database, whatever the store is made to say."""
+
+import shutil
+from unittest.mock import Mock
+
+import pytest
+from sqlalchemy import delete
+
+from keyquorum_coordinator.storage.index_tables import RecordRow
+from keyquorum_coordinator.storage.objects import Objects
+from keyquorum_core.errors import Reason
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.restores.tables import RESULT, database_of, finish, lost, records, renumber, rewrite, start_with
+from tests.support.scenes.coordinator import Worker, claim, refusal, run_job
+
+
+def alice_of(running):
+    return running.caller("owner", "alice")
+
+
+async def states(running):
+    return {job.job_id: job.state for job in (await alice_of(running).jobs.List(pb.ListJobsRequest())).jobs}
+
+
+async def settle(running):
+    while await running.server.records.settle():
+        pass
+
+
+@pytest.mark.parametrize("database", ["older", "none"])
+async def test_no_answer_about_a_job_changes(running, owner, alice, worker, database):
+    cancelled, deleted, done = [await run_job(owner, alice) for _ in range(3)]
+    older = database_of(running)
+    await finish(worker, done)
+    for job in (cancelled, deleted):
+        await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job, why="consent was withdrawn"))
+    await alice.jobs.Delete(pb.GetJobRequest(job_id=deleted))
+    waiting = await run_job(owner, alice, b"later")
+
+    async def answers():
+        alice = alice_of(running)
+        outcome = await alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=done))
+        jobs = [await alice.jobs.Get(pb.GetJobRequest(job_id=each)) for each in (done, cancelled)]
+        return jobs, outcome.receipts, outcome.evidence, await alice.watch(cancelled), await states(running)
+
+    before = await answers()
+    await start_with(running, older if database == "older" else None)
+    assert await answers() == before
+    assert before[-1] == {done: "completed", cancelled: "cancelled", waiting: "ready"}
+    assert await alice_of(running).download(done, "result") == RESULT
+    worker = running.caller("worker", "w1")
+    await finish(worker, waiting)
+    assert (await states(running))[waiting] == "completed"
+    assert await lost(running) == ""
+
+
+async def test_an_ordinary_start_reads_no_record_and_one_of_each_job_stays(running, owner, alice, worker, monkeypatch):
+    job = await run_job(owner, alice)
+    await finish(worker, job)
+    await settle(running)
+    assert len(records(running, "job", job)) == 1
+    get = Mock(side_effect=Objects.get)
+    monkeypatch.setattr(Objects, "get", lambda *given: get(*given))
+    await start_with(running, database_of(running))
+    assert not [call for call in get.call_args_list if call.args[1].startswith("records/")]
+
+
+async def test_nothing_is_acknowledged_that_the_store_lacks(running, owner, alice, monkeypatch):
+    job = await run_job(owner, alice)
+    cancel = pb.CancelJobRequest(job_id=job, why="no")
+    with monkeypatch.context() as patch:
+        patch.setattr(Objects, "put", Mock(side_effect=OSError("No space left on device")))
+        assert (await refusal(alice.jobs.Cancel(cancel))).reason is Reason.STORAGE
+    await alice.jobs.Cancel(cancel)
+    await start_with(running, None)
+    assert await states(running) == {job: "cancelled"}
+
+
+@pytest.mark.parametrize("end", ["cancelled", "completed"])
+async def test_a_job_that_has_ended_never_runs_although_the_store_hides_its_end(running, owner, alice, worker, end):
+    job = await run_job(owner, alice)
+    (ready,) = records(running, "job", job)
+    content = ready.read_bytes()
+    await (finish(worker, job) if end == "completed" else alice.jobs.Cancel(pb.CancelJobRequest(job_id=job, why="no")))
+    await running.server.outbox._some()
+
+    def hide():
+        for each in records(running, "job", job):
+            each.unlink()
+        ready.write_bytes(content)
+
+    await start_with(running, None, hide)
+    worker = running.caller("worker", "w1")
+    await claim(worker, job)
+    evidence = Worker().evidence((await worker.workers.GetChallenge(pb.GetChallengeRequest())).window_statements)
+    assert f"{end} in the ledger" in (await refusal(worker.release(job, evidence))).message
+    assert await states(running) == {job: "cancelled" if end == "cancelled" else "failed"}
+
+
+async def test_an_old_record_with_a_new_number_takes_no_end_back(running, owner, alice, worker):
+    job = await run_job(owner, alice)
+    (ready,) = records(running, "job", job)
+    content = ready.read_bytes()
+    await finish(worker, job)
+    await start_with(running, database_of(running), lambda: renumber(ready, 5000).write_bytes(content))
+    assert await states(running) == {job: "completed"}
+    await settle(running)
+    await start_with(running, None)
+    assert await states(running) == {job: "completed"}
+
+
+FORGERIES = {
+    "owner": ("jobs", {"owner": "mallory"}),
+    "manifest": ("jobs", {"manifest": b"{}"}),
+    "opening": ("jobs", {"opening": b"{}"}),
+    "statement": ("jobs", {"statement": Worker().statement("a" * 26)}),
+    "state": ("jobs", {"state": "won"}),
+    "type": ("jobs", {"attempts": "one"}),
+    "other job": ("events", {"job_id": "a" * 26}),
+    "same event twice": ("events", {"sequence": 2}),
+    "path": ("artifacts", {"generation": "../../x"}),
+}
+
+
+async def test_a_false_record_is_named_and_counts_once_it_is_repaired(running, owner, alice, worker):
+    jobs = {name: await run_job(owner, alice, b"x") for name in (*FORGERIES, "cut", "good")}
+    await finish(worker, jobs["statement"])
+    await settle(running)
+    files = {name: records(running, "job", job)[-1] for name, job in jobs.items()}
+    true = {file: file.read_bytes() for file in files.values()}
+
+    def forge():
+        for name, (table, columns) in FORGERIES.items():
+            rewrite(files[name], table, **columns)
+        files["cut"].write_bytes(true[files["cut"]][:-9])
+
+    await start_with(running, None, forge)
+    assert await states(running) == {jobs["good"]: "ready"}
+    assert f"job {min(set(jobs.values()) - {jobs['good']})}: " in await lost(running)
+    assert "and 6 more" in await lost(running)
+    await start_with(running, database_of(running), lambda: [file.write_bytes(true[file]) for file in true])
+    assert (await states(running)).keys() == set(jobs.values())
+    assert await lost(running) == ""
+
+
+async def test_an_empty_store_is_named_and_gets_the_records_again(running, owner, alice, worker):
+    job = await run_job(owner, alice)
+    await finish(worker, job)
+    await settle(running)
+    await start_with(running, database_of(running), lambda: shutil.rmtree(running.config.store_place))
+    assert f"the store lacks the ciphertext of job {job}" in await lost(running)
+    await settle(running)
+    assert records(running, "job", job)
+
+
+async def test_the_jobs_of_an_earlier_release_get_records(running, owner, alice, worker):
+    job = await run_job(owner, alice)
+    await finish(worker, job)
+    await running.server.database.write(lambda session: session.execute(delete(RecordRow)))
+    await start_with(running, database_of(running), lambda: shutil.rmtree(f"{running.config.store_place}/records"))
+    assert await lost(running) == ""
+    await settle(running)
+    await start_with(running, None)
+    assert await alice_of(running).download(job, "result") == RESULT
+
+
+async def test_jobs_wait_while_the_store_cannot_be_compared(running, owner, alice, monkeypatch):
+    job = await run_job(owner, alice)
+    monkeypatch.setattr("keyquorum_coordinator.rebuilding.catching_up._PATIENCE", 0.2)
+    with monkeypatch.context() as patch:
+        patch.setattr(Objects, "folders", Mock(side_effect=OSError("Connection refused")))
+        running.server.database.server = "a replica"
+        error = await refusal(alice.jobs.Get(pb.GetJobRequest(job_id=job)))
+        assert (error.reason, "Connection refused" in error.actual) == (Reason.STORAGE, True)
+        assert (
+            "Connection refused"
+            in (await alice.cluster.Status(pb.ClusterStatusRequest())).storage_problems["rebuilding"]
+        )
+    await running.server.catching_up.wait()
+    assert await states(running) == {job: "ready"}
