@@ -30,6 +30,7 @@ __all__ = [
     "load_config",
     "load_tls",
     "load_trust",
+    "parse_config",
     "render_config",
 ]
 
@@ -200,7 +201,11 @@ _LIMITS = (
 
 def load_config(directory: Path) -> CoordinatorConfig:
     """Read ``directory``/coordinator.toml. Raises ``NOT_FOUND`` or :class:`MalformedError`."""
-    data = read_bytes(directory / CONFIG_NAME, "the coordinator's configuration", 64 << 10)
+    return parse_config(read_bytes(directory / CONFIG_NAME, "the coordinator's configuration", 64 << 10), directory)
+
+
+def parse_config(data: bytes, directory: Path) -> CoordinatorConfig:
+    """Raises :class:`MalformedError`."""
     fields = parse_toml(data, CONFIG_NAME)
     name, cluster = fields.text("name", max_length=64), fields.text("cluster", max_length=64)
     check_names(name, cluster)
@@ -304,8 +309,7 @@ def check_names(name: str, cluster: str) -> None:
 def render_config(config: CoordinatorConfig) -> str:
     """The text of coordinator.toml. All values were checked, so none needs escaping."""
     return (
-        "# A keyquorum coordinator. It holds no key of any job. Back up its databases, its artifacts, the ledger's\n"
-        "# key and tiles, and most importantly the ledger's latest checkpoint.\n"
+        "# A keyquorum coordinator. It holds no key of any job. Back it up with `keyquorum-coordinator backup`.\n"
         f'name = "{config.name}"\n'
         f'cluster = "{config.cluster}"\n'
         f'listen = "{config.listen}"\n'

@@ -15,6 +15,7 @@ from tests.fuzz.inputs import INPUTS
 from tests.fuzz.job_environment import JOB_ENVIRONMENT
 from tests.fuzz.joining import JOINING
 from tests.fuzz.long_jobs import LONG_JOBS
+from tests.fuzz.records import RECORDS
 from tests.fuzz.recovery.targets import RECOVERY
 from tests.fuzz.reviews import REVIEWS
 from tests.fuzz.services import SERVICES
@@ -33,6 +34,7 @@ TARGETS: Mapping[str, Target] = {
         *DATA_SETS,
         *RECOVERY,
         *REVIEWS,
+        *RECORDS,
         *CHANGES,
         *GATEWAY,
         *GUEST,

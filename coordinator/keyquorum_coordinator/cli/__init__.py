@@ -59,6 +59,8 @@ PROGRAM = Program(
         HelpSection(
             "Maintain",
             {
+                "backup": Command("keyquorum_coordinator.cli.backup:backup", "Write one encrypted backup file."),
+                "restore": Command("keyquorum_coordinator.cli.backup:restore", "Make a coordinator from its backup."),
                 "ledger": CommandGroup(
                     "Create, inspect, verify and restore the ledger.",
                     {

@@ -34,6 +34,7 @@ __all__ = [
     "check_log_key",
     "create_ledger",
     "open_log",
+    "recreate_ledger",
     "restore_checkpoint",
     "restore_leaves",
     "stored_checkpoint",
@@ -52,6 +53,15 @@ def create_ledger(config: CoordinatorConfig, signer: LogSigner, *, now: int) -> 
         if TileStore(open_objects(config.ledger_tiles_place)).holds(Tile(0, 0)):
             raise _lost("tiles in ledger_tiles")
         checkpoints.create(signer.sign(0, CompactRange().root(), now))
+
+
+def recreate_ledger(config: CoordinatorConfig, signer: LogSigner, *, now: int) -> None:
+    """Create the databases of a log that exists elsewhere, unless they exist. Such a log is old, as after any restore:
+    it takes no leaf until custodians have confirmed it."""
+    with _stores(config, signer.origin) as (leaves, checkpoints, _):
+        leaves.create()
+        if not checkpoints.exists():
+            checkpoints.create(signer.sign(0, CompactRange().root(), now))
 
 
 def _lost(actual: str) -> StateError:

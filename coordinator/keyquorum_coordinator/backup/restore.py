@@ -1,0 +1,170 @@
+"""Makes a coordinator's folder and databases from a backup and the store.
+
+Invariants:
+
+- Nothing is written before the whole backup is verified.
+- Nothing that has survived is replaced: no database, no tile, and no file of a folder that has its configuration.
+- The configuration is written last, and each database in one transaction. So a restore that was killed can be repeated.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from obstore.exceptions import BaseError
+
+from keyquorum_coordinator.backup import databases
+from keyquorum_coordinator.backup.create import note_backup
+from keyquorum_coordinator.backup.file import About, DatabaseEntry, Entry, FileEntry, RowEntry, open_key, read_entries
+from keyquorum_coordinator.backup.folder import COPY_KEY, read_copy
+from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, parse_config
+from keyquorum_coordinator.ledger.setup import open_log, recreate_ledger
+from keyquorum_coordinator.ledger.signing_key import load_log_key
+from keyquorum_coordinator.storage.objects import cause_of, open_objects
+from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
+from keyquorum_runtime.disk.atomic import make_folder, replace_file
+from keyquorum_runtime.disk.files import local_folder
+
+__all__ = ["Places", "Restored", "restore_backup"]
+
+_Files = dict[str, bytes]
+_DATABASES: Final = databases.JOBS, databases.CHECKPOINT, databases.LEAVES
+
+
+@dataclass(frozen=True, slots=True)
+class Places:
+    """Where the store and the databases are now, as for ``start``. Empty if coordinator.toml is still right."""
+
+    store: str = ""
+    database: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    about: About
+    folder_at: int
+    """The date of the folder's files. 0 if the folder has survived."""
+    restored: tuple[str, ...]
+    kept: tuple[str, ...]
+    """The databases that have survived, by their members of coordinator.toml."""
+
+
+def restore_backup(source: BinaryIO, passphrase: str, directory: Path, places: Places, *, anyway: bool) -> Restored:
+    """With ``anyway``, the store may be empty or damaged. The caller has locked the folder.
+
+    Raises :class:`MalformedError`, ``PASSPHRASE``, ``EXISTS``, ``NOT_FOUND``, ``STORAGE`` and :class:`OSError`."""
+    key = open_key(source, passphrase)
+    start = source.tell()
+    about, files = _verified(read_entries(key, source))
+    folder_at = 0
+    if (directory / CONFIG_NAME).exists():
+        _require_same(directory, about, files)
+        files = {CONFIG_NAME: (directory / CONFIG_NAME).read_bytes()}
+    else:
+        folder_at, files = _newest_files(directory, about, files, places, anyway=anyway)
+    text = _moved(files.pop(CONFIG_NAME), directory, places)
+    config = parse_config(text, directory)
+    for name, content in files.items():
+        make_folder((directory / name).parent)
+        replace_file(directory / name, content, mode=0o600)
+    signer = load_log_key(config.path(config.log_key))
+    is_same_ledger = signer.origin == about.origin
+    source.seek(start)
+    filled = dict(_fill(config, read_entries(key, source), with_ledger=is_same_ledger))
+    if not is_same_ledger:  # the ledger was continued since. The store and the custodians have the new one's leaves
+        recreate_ledger(config, signer, now=about.made_at)
+    if filled.get(databases.JOBS):
+        note_backup(config, about.made_at)
+    open_log(config, read_only=True, unconfirmed=True).close()  # a database that has survived may be another one's
+    replace_file(directory / CONFIG_NAME, text, mode=0o600)
+    restored = tuple(member for member, is_filled in filled.items() if is_filled)
+    return Restored(about, folder_at, restored, tuple(each for each in filled if each not in restored))
+
+
+def _verified(entries: Iterator[Entry]) -> tuple[About, _Files]:
+    about = next(entries, None)
+    files = {each.path: each.content for each in entries if isinstance(each, FileEntry) and not each.is_tile}
+    if not isinstance(about, About) or not {CONFIG_NAME, COPY_KEY} <= files.keys():
+        raise MalformedError(Reason.MALFORMED, "the backup lacks the coordinator's configuration")
+    return about, files
+
+
+def _require_same(directory: Path, about: About, files: _Files) -> None:
+    own = directory / COPY_KEY
+    if not own.exists() or own.read_bytes() != files[COPY_KEY]:
+        raise StateError(
+            Reason.EXISTS,
+            f"{directory} has another coordinator than this backup; nothing was changed",
+            expected=f"coordinator {about.name} of {about.cluster}",
+            next_step="Give this coordinator's own backup, or a new folder for --dir.",
+        )
+
+
+def _newest_files(directory: Path, about: About, files: _Files, places: Places, *, anyway: bool) -> tuple[int, _Files]:
+    """The files in the store's copy, unless the backup is newer, and their date."""
+    place = parse_config(_moved(files[CONFIG_NAME], directory, places), directory).store_place
+    on_disk = local_folder(place)
+    try:
+        copy = read_copy(files[COPY_KEY], open_objects(place)) if on_disk is None or on_disk.is_dir() else None
+    except (BaseError, OSError) as error:
+        raise UnavailableError(
+            Reason.STORAGE,
+            "can't read the store",
+            actual=cause_of(error),
+            next_step="Give this command the store's credentials, as the coordinator has them.",
+        ) from None
+    except MalformedError:
+        copy = None
+    if copy is None and not anyway:
+        raise StateError(
+            Reason.NOT_FOUND,
+            f"{on_disk or 'the bucket'} is not this coordinator's store, or is damaged; nothing was changed",
+            next_step="Say with --store where the store is now. If it is lost, add --anyway: the status then names "
+            "the data that is missing.",
+        )
+    if copy is None or copy[0].made_at < about.made_at:
+        return about.made_at, files
+    return copy[0].made_at, {each.path: each.content for each in copy[1]}
+
+
+def _moved(text: bytes, directory: Path, places: Places) -> bytes:
+    """The configuration with these places."""
+    members = dict.fromkeys(_DATABASES, places.database) if places.database else {}
+    if places.store:
+        config = parse_config(text, directory)
+        for member, before in (("store", config.store), ("ledger_tiles", config.ledger_tiles)):
+            members[member] = f"{places.store.rstrip('/')}/{before.rstrip('/').rpartition('/')[2]}"
+    return _with_members(text, members)
+
+
+def _with_members(text: bytes, members: Mapping[str, str]) -> bytes:
+    for member, value in members.items():
+        line = f'{member} = "{value}"\n'.encode()
+        old = re.search(rb"(?m)^[ \t]*%b[ \t]*=.*\n?" % member.encode(), text)
+        text = line + text if old is None else text[: old.start()] + line + text[old.end() :]
+    return text
+
+
+def _fill(config: CoordinatorConfig, entries: Iterator[Entry], *, with_ledger: bool) -> Iterator[tuple[str, bool]]:
+    """Each database's member, and whether it was filled."""
+    database: DatabaseEntry | None = None
+
+    def section(entry: Entry) -> DatabaseEntry | None:
+        nonlocal database
+        if not isinstance(entry, RowEntry):
+            database = entry if isinstance(entry, DatabaseEntry) else None
+        return database
+
+    tiles = open_objects(config.ledger_tiles_place)
+    for start, group in groupby(entries, section):
+        if start is not None and (with_ledger or start.member == databases.JOBS):
+            yield start.member, databases.fill(config, start, (each for each in group if isinstance(each, RowEntry)))
+        elif start is None and with_ledger:
+            for each in group:
+                if isinstance(each, FileEntry) and each.is_tile and not tiles.exists(each.path):
+                    tiles.put(each.path, each.content)

@@ -1,0 +1,118 @@
+"""``backup`` and ``restore``."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+import time
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from keyquorum_coordinator.cli.options import Directory, Json
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, printable
+from keyquorum_core.times import moment
+from keyquorum_runtime.disk.files import read_bytes
+from keyquorum_runtime.terminal.refusals import refusals
+
+__all__ = ["backup", "restore"]
+
+_VARIABLE = "KEYQUORUM_PASSPHRASE"
+_PassphraseFile = Annotated[
+    Path | None, typer.Option(help=f"A file with the backup's passphrase. Default: {_VARIABLE}, or a prompt.")
+]
+
+
+def backup(
+    directory: Directory,
+    out: Annotated[Path, typer.Option(help="The new file.")],
+    passphrase_file: _PassphraseFile = None,
+    as_json: Json = False,
+) -> None:
+    """Write the coordinator's keys, configuration and databases into one encrypted file. It can run meanwhile.
+
+    Data sets and results stay in the store. With that store, a backup of any age restores the present state.
+    """
+    from keyquorum_coordinator.backup.create import create_backup
+    from keyquorum_coordinator.config import load_config
+
+    with refusals(as_json):
+        config = load_config(directory)
+        made = create_backup(config, out, _passphrase(passphrase_file, is_new=True), int(time.time()))
+        if as_json:
+            facts = {"file": str(out), "size": made.size, "made_at": made.about.made_at, "warnings": made.warnings}
+            typer.echo(json.dumps(facts))
+            return
+        typer.echo(f"Wrote {out}: coordinator {config.name} of {config.cluster}, {made.size} bytes.")
+        typer.echo("Keep it and its passphrase on another machine.")
+        for warning in made.warnings:
+            typer.echo(printable(f"warning: {warning}"), err=True)
+
+
+def restore(
+    file: Annotated[Path, typer.Argument(help="A file that `backup` wrote.")],
+    directory: Directory,
+    store: Annotated[
+        str, typer.Option(help="The URL or folder that has `artifacts` now. Default: as in the backup.")
+    ] = "",
+    database: Annotated[
+        str, typer.Option(help="postgresql+psycopg://USER@HOST/NAME for jobs and ledger. Default: as in the backup.")
+    ] = "",
+    anyway: Annotated[bool, typer.Option("--anyway", help="Restore although the store is lost.")] = False,
+    passphrase_file: _PassphraseFile = None,
+    as_json: Json = False,
+) -> None:
+    """Make a coordinator's folder and databases from a backup. Then start it with `serve`.
+
+    Whatever has survived is kept. The coordinator gets all that is newer than the backup from its store and the
+    custodians. You can repeat the command.
+    """
+    from keyquorum_coordinator.backup.restore import Places, restore_backup
+    from keyquorum_coordinator.server import lock_folder
+
+    with refusals(as_json):
+        places = Places(_place(store, "--store", may_be_path=True), _place(database, "--database"))
+        try:
+            source = file.open("rb")
+        except OSError as error:
+            raise RefusedError(Reason.NOT_FOUND, f"can't read {file}", actual=error.strerror) from None
+        passphrase = _passphrase(passphrase_file, is_new=False)
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with source, lock_folder(directory):
+            done = restore_backup(source, passphrase, directory.absolute(), places, anyway=anyway)
+        about = done.about
+        if as_json:
+            facts = {"name": about.name, "cluster": about.cluster, "made_at": about.made_at}
+            typer.echo(json.dumps(facts | {"folder_at": done.folder_at, "restored": done.restored, "kept": done.kept}))
+            return
+        typer.echo(printable(f"Restored coordinator {about.name} of {about.cluster}, from {moment(about.made_at)}."))
+        if done.folder_at > about.made_at:
+            typer.echo(f"Its keys, roster and board are those of {moment(done.folder_at)}, from the store.")
+        if done.kept:
+            typer.echo(f"These have survived, and were kept: {', '.join(done.kept)}.")
+        typer.echo("Make sure that the old coordinator is off, and that its address leads here. Then run:")
+        typer.echo(f"  keyquorum-coordinator serve --dir {directory}")
+
+
+def _place(text: str, option: str, *, may_be_path: bool = False) -> str:
+    if text and may_be_path and "://" not in text:
+        text = str(Path(text).absolute())
+    elif text and "://" not in text:
+        raise MalformedError(Reason.MALFORMED, f"bad {option}", expected="a URL")
+    if re.search(r'["\\\x00-\x1f\x7f]', text):
+        raise MalformedError(Reason.MALFORMED, f"bad {option}", expected="no quotes or backslashes")
+    return text
+
+
+def _passphrase(file: Path | None, *, is_new: bool) -> str:
+    if file is not None:
+        return read_bytes(file, "the passphrase", 4096).decode(errors="replace").removesuffix("\n")
+    if _VARIABLE in os.environ:
+        return os.environ[_VARIABLE]
+    if not sys.stdin.isatty():
+        step = f"Give --passphrase-file, or set {_VARIABLE}."
+        raise RefusedError(Reason.PASSPHRASE, "the backup's passphrase is missing", next_step=step)
+    return str(typer.prompt("The backup's passphrase", hide_input=True, confirmation_prompt=is_new, err=True))

@@ -1,0 +1,193 @@
+"""``keyquorum-coordinator backup`` and ``restore``, on SQLite and PostgreSQL."""
+
+import asyncio
+import base64
+import io
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum_coordinator import migrations
+from keyquorum_coordinator.backup import databases, folder
+from keyquorum_coordinator.backup.create import create_backup, last_backup
+from keyquorum_coordinator.backup.file import MAGIC, parse_entry
+from keyquorum_coordinator.backup.restore import Places, restore_backup
+from keyquorum_coordinator.config import load_config
+from keyquorum_coordinator.storage.engine import make_engine
+from keyquorum_coordinator.storage.objects import open_objects
+from keyquorum_core.crypto import keywrap
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.waiting import end_tasks
+from tests.support.restores.ledger import eventually
+from tests.support.restores.tables import RESULT, finish, lost
+from tests.support.scenes.coordinator import Running, make_folder, run_job
+
+PASSPHRASE = "correct horse"
+
+
+@pytest.fixture(autouse=True)
+def cheap_passphrases(monkeypatch):
+    monkeypatch.setattr(keywrap, "wrap", partial(keywrap.wrap, opslimit=1, memlimit=keywrap.MIN_MEMLIMIT))
+
+
+@pytest.fixture
+def saved(committee, tmp_path):
+    """A coordinator that is lost, its backup, and its store."""
+    config = make_folder(tmp_path / "old", committee)
+    create_backup(config, tmp_path / "backup", PASSPHRASE, 1000)
+    return SimpleNamespace(config=config, content=(tmp_path / "backup").read_bytes(), new=tmp_path / "new")
+
+
+def restore(saved, content=None, passphrase=PASSPHRASE, places=None, anyway=False):
+    saved.new.mkdir(exist_ok=True)
+    places = places or Places(str(saved.config.directory))
+    return restore_backup(io.BytesIO(content or saved.content), passphrase, saved.new, places, anyway=anyway)
+
+
+def refused(*arguments, **options):
+    with pytest.raises(KeyquorumError) as caught:
+        restore(*arguments, **options)
+    return caught.value
+
+
+@pytest.mark.parametrize("target", ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+async def test_a_backup_of_a_running_coordinator_and_the_store_bring_back_the_present(
+    request, running, owner, alice, worker, tmp_path, target
+):
+    earlier = await run_job(owner, alice)
+    await finish(worker, earlier)
+    for generation in ("first", "second"):  # the second one is read from the target
+        config, file = running.config, tmp_path / f"{generation}.backup"
+        await asyncio.to_thread(create_backup, config, file, PASSPHRASE, 1000)
+        later = await run_job(owner, running.caller("owner", "alice"))
+        await running.stop()
+        database = request.getfixturevalue("server").database() if target == "postgresql" else ""
+        old = SimpleNamespace(config=config, content=file.read_bytes(), new=tmp_path / generation)
+        done = restore(old, places=Places(str(tmp_path / "coordinator"), database))
+        assert (done.restored, done.kept) == (("database", "ledger_checkpoint", "ledger_database"), ())
+        running.config = load_config(old.new)
+        running.server = (await Running.again(running.config, running.committee)).server
+        running.callers.clear()
+        alice = running.caller("owner", "alice")
+        assert await alice.download(earlier, "result") == RESULT
+        await finish(running.caller("worker", "w1"), later)
+        assert (await alice.jobs.Get(pb.GetJobRequest(job_id=later))).state == "completed"
+        assert await running.server.database.read(last_backup) == 1000
+        assert await lost(running) == ""
+
+
+def test_neither_the_backup_nor_the_store_shows_a_key(saved):
+    key = saved.config.path(saved.config.tls_key).read_bytes()
+    (copy,) = saved.config.path("artifacts").glob("folders/*")
+    for content in (saved.content, copy.read_bytes()):
+        assert not any(each in content for each in (key[40:70], base64.b64encode(key)[40:70], b"tls-key"))
+    restore(saved)
+    assert (saved.new / saved.config.tls_key).read_bytes() == key
+    assert (saved.new / saved.config.tls_key).stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize(
+    ("spoil", "message"),
+    [
+        (lambda content: content[:-1], "cut or was changed"),
+        (lambda content: content[: len(MAGIC) + 2], "cut or was changed"),
+        (lambda content: content[: len(MAGIC) + 20], "cut or was changed"),
+        (lambda content: content + b"x", "cut or was changed"),
+        (lambda content: content[:-99] + bytes([content[-99] ^ 1]) + content[-98:], "cut or was changed"),
+        (lambda content: b"keyquorum/v1/backup\n" + content, "not a coordinator's backup"),
+    ],
+)
+def test_a_damaged_backup_writes_nothing(saved, spoil, message):
+    assert message in refused(saved, spoil(saved.content)).message
+    assert not list(saved.new.iterdir())
+
+
+def test_a_wrong_passphrase_and_a_wrong_store_write_nothing(saved, tmp_path):
+    assert refused(saved, passphrase="wrong").reason is Reason.PASSPHRASE
+    assert "--anyway" in refused(saved, places=Places(str(tmp_path / "elsewhere"))).next_step
+    assert not list(saved.new.iterdir())
+    assert restore(saved, places=Places(), anyway=True).folder_at == 1000
+
+
+def test_another_coordinators_folder_stays_as_it_is(saved, committee):
+    make_folder(saved.new, committee)
+    before = {file: file.read_bytes() for file in saved.new.glob("*.*")}
+    assert refused(saved).reason is Reason.EXISTS
+    assert {file: file.read_bytes() for file in saved.new.glob("*.*")} == before
+
+
+@pytest.mark.parametrize(("made_at", "roster"), [(2000, b"later"), (999, None)], ids=["newer", "older"])
+def test_the_newer_of_the_backups_folder_and_the_stores_copy_counts(saved, made_at, roster):
+    file = saved.config.path("roster.json")
+    in_backup = file.read_bytes()
+    file.write_bytes(b"later")
+    folder.write_copy(saved.config, folder_store(saved), made_at)
+    restore(saved)
+    assert (saved.new / "roster.json").read_bytes() == (roster or in_backup)
+
+
+def folder_store(saved):
+    return open_objects(saved.config.store_place)
+
+
+async def test_a_running_coordinator_copies_each_change_of_its_folder(saved, monkeypatch):
+    monkeypatch.setattr(folder, "_EVERY_SECONDS", 0.01)
+    key, store = folder.copy_key(saved.config), folder_store(saved)
+    copying = asyncio.create_task(folder.keep_copy(saved.config, store, lambda: 2000))
+    for content in (b"first", b"second"):
+        saved.config.path("callers-refused.json").write_bytes(content)
+        await eventually(lambda wanted=content: wanted in {each.content for each in folder.read_copy(key, store)[1]})
+    await end_tasks([copying])
+
+
+@pytest.mark.parametrize("survivors", [0, 1])
+def test_a_restore_that_was_killed_is_repeated(saved, monkeypatch, survivors):
+    fill = databases.fill
+
+    def killed(config, database, rows):
+        def until_the_end():
+            yield from rows
+            raise KeyboardInterrupt
+
+        return fill(config, database, rows if next(calls) < survivors else until_the_end())
+
+    calls = iter(range(3))
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        patch.setattr(databases, "fill", killed)
+        restore(saved)
+    assert not (saved.new / "coordinator.toml").exists()
+    done = restore(saved)
+    assert (len(done.kept), done.restored[-1]) == (survivors, "ledger_database")
+    assert load_config(saved.new).cluster == saved.config.cluster
+
+
+def test_a_folder_that_has_survived_gets_only_its_missing_database(saved):
+    saved.new = saved.config.directory
+    saved.config.path("roster.json").write_bytes(b"later")
+    saved.config.path("ledger.db").rename(saved.config.path("ledger.db-wal"))
+    done = restore(saved, places=Places())
+    assert (done.restored, done.kept) == (("ledger_database",), ("ledger_checkpoint",))
+    assert saved.config.path("roster.json").read_bytes() == b"later"
+
+
+def test_a_backup_from_before_an_upgrade_keeps_its_revision(saved, tmp_path):
+    engine = make_engine(saved.config.database_url)
+    with engine.begin() as connection:
+        migrations.create(connection, "0010")
+    engine.dispose()
+    create_backup(saved.config, tmp_path / "second", PASSPHRASE, 1000)
+    restore(saved, (tmp_path / "second").read_bytes())
+    engine = make_engine(load_config(saved.new).database_url)
+    assert migrations.current_revision(engine) == "0010"
+    assert migrations.upgrade(engine) == migrations.HEAD
+    engine.dispose()
+
+
+@pytest.mark.parametrize("path", ["../x", "/etc/x", "a/../../x", ""])
+def test_no_entry_leaves_the_folder(path):
+    line = b'{"path":"%b","is_tile":false,"content":{"base64":""}}'
+    assert parse_entry(line % b"a/x").path == "a/x"
+    with pytest.raises(KeyquorumError):
+        parse_entry(line % path.encode())
