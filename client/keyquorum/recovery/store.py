@@ -168,7 +168,10 @@ def _save_held(
 ) -> str:
     """Returns the job's real outcome. Raises ``APPROVAL`` unless the data's owners had approved the result."""
     # Anyone can encrypt a held result, so only the signed digest shows whose it is.
-    if hashlib.file_digest(_Joined(parts), "sha256").hexdigest() != statement.artifacts["result"].sha256:
+    digest = hashlib.sha256()
+    for part in parts:
+        digest.update(_read_object(part))
+    if digest.hexdigest() != statement.artifacts["result"].sha256:
         raise RefusedError(Reason.DIGEST, "the held result is not the one that its worker has signed")
     file = cast(BinaryIO, _Joined(parts))
     real, files, log = read_held(file, read_start(file), decisions, owner, job.manifest, statement, worker=worker)
@@ -239,6 +242,10 @@ def _staged(out: Path) -> Iterator[Path]:
         raise UnavailableError(Reason.STORAGE, f"{out} can't be written", actual=error.strerror) from None
 
 
+def _read_object(path: Path) -> bytes:
+    return read_bytes(path, "an object of the store", _MAX_OBJECT)
+
+
 class _Joined(io.RawIOBase):
     """Reads several objects of the store as one. Raises ``NOT_FOUND`` for one that the copy lacks."""
 
@@ -254,5 +261,5 @@ class _Joined(io.RawIOBase):
             path = next(self._paths, None)
             if path is None:
                 break
-            self._present = io.BytesIO(read_bytes(path, "an object of the store", _MAX_OBJECT))
+            self._present = io.BytesIO(_read_object(path))
         return count
