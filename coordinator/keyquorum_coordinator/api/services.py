@@ -28,7 +28,7 @@ from keyquorum_coordinator.api.messages import (
 )
 from keyquorum_coordinator.api.worker_messages import machine_from, room_from, worker_messages, worker_page
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
-from keyquorum_coordinator.custodians.advice import check_classification
+from keyquorum_coordinator.custodians.advice import check_classification, try_header
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.jobs.releasing.evidence import find as find_evidence
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf
@@ -159,8 +159,10 @@ class ClusterService(rpc.ClusterServicer):
     async def CheckClassification(
         self, request: pb.CheckClassificationRequest, context: Context
     ) -> pb.CheckClassificationResponse:
-        known = await check_classification(self._job_requests.fanout, request.classification)
-        return pb.CheckClassificationResponse(known=known)
+        fanout = self._job_requests.fanout
+        known = await check_classification(fanout, request.classification)
+        is_untried = bool(request.header) and not await try_header(fanout, request.header)
+        return pb.CheckClassificationResponse(known=known, header_untried=is_untried)
 
     async def GetEvidence(self, request: pb.GetEvidenceRequest, context: Context) -> pb.GetEvidenceResponse:
         check(SHA256_HEX, request.sha256, "digest of evidence")

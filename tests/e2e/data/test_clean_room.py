@@ -18,12 +18,19 @@ from playwright.async_api import expect
 import keyquorum
 from keyquorum import Reason
 from keyquorum.cli import run
+from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum.jobs.reviews import methods
+from keyquorum.recovery.folder import RecoveryFolder
+from keyquorum.recovery.store import locked_in_store
 from keyquorum_coordinator.api.reviews import MAX_WAITING
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.request import Mailbox
 from keyquorum_core.errors import UnavailableError
+from keyquorum_core.recovery.answer import Answer
+from keyquorum_core.recovery.combining import Keys
+from keyquorum_custodian.operator.backup_answers import draft_answer
+from keyquorum_custodian.operator.backup_files import backup_running
 from tests.support.ceremonies import refused
 from tests.support.custodian import PASSPHRASE
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
@@ -70,6 +77,27 @@ def test_the_grantee_cannot_tell_two_held_results_apart_and_gets_only_the_approv
     for path in room.running.layout.coordinator.rglob("*"):
         with contextlib.suppress(OSError):
             assert not re.search(b"Patient|laboratory's method|copies a record", path.read_bytes()), path
+
+
+def test_only_an_approved_result_opens_without_a_cluster(room, tmp_path):
+    layout = room.running.layout
+    approved, waiting = (room.run(COPY, review_outputs=True) for _ in range(2))
+    room.approve(room.ward, approved)
+    owner = unlock(layout.root / "alice.key.json", "owner", None, layout.owner_passphrase.read_text())
+    stored, damaged = locked_in_store(layout.coordinator / "artifacts", owner)
+    wanted = [next(locked for locked in stored if locked.name == f"jobs/{job}") for job in (approved, waiting)]
+    folder = RecoveryFolder(tmp_path, owner)
+    heard = folder.ask(wanted).spoken
+    request = folder.request()
+    vault = RecipientKey.generate()
+    answers = []
+    for name, _ in layout.custodians:
+        asyncio.run(backup_running(layout.custodian(name), [vault.public], tmp_path / name))
+        answers.append(Answer(draft_answer(tmp_path / name, vault, request).seal(heard), request))
+    opened, closed = folder.open(wanted, Keys(request, folder.one_time_key(request), answers))
+    assert (damaged, opened.error) == ({}, None)
+    assert (opened.out / "copy").read_bytes() == b"Patient of ward"
+    assert (closed.error.reason, closed.out.exists()) == (Reason.APPROVAL, False)
 
 
 def test_under_limits_a_failed_job_delivers_no_file_even_after_review(room):

@@ -1,0 +1,106 @@
+"""Follows docs/guides/incidents/no-cluster.md, after a cluster that was set up with a link has stopped for good."""
+
+import base64
+import json
+import re
+import shutil
+
+import pytest
+
+from keyquorum.data.age.recipient import RecipientFile
+from keyquorum.data.age.stanza import Stanza
+from keyquorum.gateway.transit_bodies import ciphertext_members
+from keyquorum_core.datasets.sealing_key import SealingKey
+from keyquorum_core.encoding.transcript import transcript
+from tests.support.boards.guides import Guide
+from tests.support.boards.linked import COORDINATOR, CUSTODIANS, LABELS, PASSPHRASE, WORKER, linked
+from tests.support.restores.age_files import FILE_KEY, age_file
+
+__all__ = ["linked"]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+LONG_TEXT = b"0123456789abcdef" * 5000
+MAIN = "import os\nprint('computed')\nopen(os.environ['KEYQUORUM_OUTPUT'] + '/answer.txt', 'w').write('42')\n"
+
+
+def make_data(linked, home):
+    """Returns the ids of a job and of a packed job, and a derived key."""
+    labels = {"classification": "research"}
+    (home / "scans").mkdir()
+    (home / "scans/one").write_bytes(LONG_TEXT)
+    (home / "job").mkdir()
+    (home / "job/main.py").write_text(MAIN)
+    (home / "job/job.toml").write_text(
+        'entrypoint = ["python", "main.py"]\nclassification = "research"\nregions = ["eu"]\n'
+    )
+    linked.serve(WORKER)
+    with linked.connect("alice") as client:
+        (home / "demo.kqpub").write_bytes(client.key_export("demo").encoded)
+        seal = "keyquorum seal scans --to demo.kqpub --out scans.kqs --name scans --classification research"
+        linked.run("alice", seal)
+        packed = linked.json("alice", "keyquorum job pack job --to demo.kqpub --out job.kqj")["job_id"]
+        linked.run("alice", "keyquorum job submit job.kqj")
+        job = client.submit(home / "job", key="demo").id
+        client.encrypt("demo", b"cohort", home / "cohort.kqs", name="cohort", **labels)
+        client.encrypt("demo", b"notes", home / "notes.kqd", data_key=True, **labels)
+        client.encrypt("demo", b"removed", home / "removed.kqs", name="removed", **labels)
+        for name in ("cohort", "scans", "removed"):
+            client.data_push(home / f"{name}.kqs")
+        client.data_remove("removed")
+        cipher = client.cipher("demo", **labels)
+        bound = transcript("keyquorum/v1/gateway-context", b"tenant", b"")
+        lines = [ciphertext_members(cipher.encrypt(text, bound))["ciphertext"] for text in (b"one", b"two")]
+        (home / "rows.txt").write_text("\n".join(lines) + "\n")
+        recipient = RecipientFile.parse(client.age_recipient("demo", **labels).encoded)
+        stanza = Stanza.of(FILE_KEY, recipient, SealingKey.open(recipient.sealing_key))
+        (home / "long.age").write_bytes(age_file(stanza, LONG_TEXT))
+        (home / "cut.age").write_bytes(age_file(stanza, LONG_TEXT)[:-14480])
+        derived = client.derive_key("tokenize", "people", key="demo", **labels)
+        for finished in (job, packed):
+            client.result(finished).close()
+    return job, packed, derived
+
+
+def test_every_kind_of_data_opens_after_the_cluster_is_gone(linked):
+    guide = Guide("incidents/no-cluster.md")
+    home = linked.home("alice")
+    job, packed, derived = make_data(linked, home)
+    linked.environment["KEYQUORUM_RECIPIENT_PASSPHRASE"] = PASSPHRASE
+    admins = CUSTODIANS[:2]
+    for name in admins:
+        linked.run(name, "keyquorum-custodian backup keygen vault")
+        linked.run(name, f"keyquorum-custodian backup --dir DIR --to vault.pub --out {name}.backup")
+    linked.stop(WORKER, COORDINATOR, *CUSTODIANS)
+    shutil.copytree(linked.folder(COORDINATOR) / "artifacts", home / "store")
+    shutil.copy(linked.folder("alice") / "alice.key.json", home)
+    for party in ("alice", COORDINATOR, *CUSTODIANS):
+        shutil.rmtree(linked.folder(party))
+
+    check = derived.key_check.hex()
+    more = f"long.age cut.age rows.txt {LABELS} --context tenant --derived demo:1:tokenize:people:{check}"
+    ask = guide("keyquorum recover cohort.kqs notes.kqd --store store --identity alice.key.json --dir rescue")
+    digest = re.search(r"digest +(.*)", linked.run("alice", f"{ask} {more}"))[1]
+    for name in admins:
+        shutil.copy(home / "rescue/request.kqr", linked.home(name))
+        said = linked.run(name, f"{guide('backup answer').replace('ch-1', name)} --digest '{digest}'")
+        assert "WARNING" not in said
+        assert "refuses" not in said
+        shutil.copy(linked.home(name) / f"{name}.kqr", home)
+    outcome = linked.json("alice", f"{guide('--answer')} {more}", 1)
+
+    assert {name: error["reason"] for name, error in outcome["failed"].items()} == {"cut": "ARTIFACT"}
+    opened = home / "rescue/opened"
+    files = {path.relative_to(opened).as_posix(): path.read_bytes() for path in opened.rglob("*") if path.is_file()}
+    key = json.loads(files.pop("keys/demo.1.tokenize.people.json"))
+    assert key["purpose_keys"]["tokenize"] == derived.purpose_key("tokenize").hex()
+    assert files == {
+        "cohort": b"cohort",
+        "notes": b"notes",
+        "long": LONG_TEXT,
+        "rows.txt": b"%s\n%s\n" % (base64.b64encode(b"one"), base64.b64encode(b"two")),
+        "data/cohort": b"cohort",
+        "data/scans/one": LONG_TEXT,
+        **{f"jobs/{name}/answer.txt": b"42" for name in (job, packed)},
+        **{f"jobs/{name}/job.log": b"computed\n" for name in (job, packed)},
+    }
+    assert not guide.unused()
