@@ -9,6 +9,8 @@ from keyquorum.data.sealed.file import read_sealed
 from keyquorum.jobs.folders.attachments import packages
 from keyquorum.jobs.folders.attachments.pins import parse_pins
 from keyquorum.jobs.packed.sections import framed, read_sections
+from keyquorum_coordinator.backup.file import parse_entry
+from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.block_listener import read_head
 from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.grant import Grant
@@ -18,6 +20,7 @@ from keyquorum_core.datasets.parts import DataInput, Parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.job.attachments import StoredPart, read_parts, write_parts
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_runtime.blocks.records import Record
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
 
@@ -69,4 +72,23 @@ DATA_SETS = (
     ),
     Target("grant-payload", Grant.parse, lambda: _payloads("grant")),
     Target("grant-revocation", GrantRevocation.peek, lambda: _seeds("revocation")),
+)
+
+
+_MAILBOX = Record("ab" * 32, {"mailboxes": [{"owner": "alice", "envelope": b"{}"}]})
+_ENTRIES = (
+    b'{"cluster":"demo","name":"main","made_at":1,"origin":"demo/ledger"}',
+    b'{"path":"bulletins/policy.json","is_tile":false,"content":{"base64":"e30="}}',
+    b'{"member":"database","revision":"0026"}',
+    b'{"table":"clocks","row":{"name":"backup","highest":1}}',
+)
+
+
+def _record(data):
+    things.check_rows(things.Thing(things.MAILBOX, "alice"), Record.parse(data).tables)
+
+
+RECORDS = (
+    Target("record", _record, lambda: [_MAILBOX.encode()]),
+    Target("coordinator-backup-entry", parse_entry, lambda: list(_ENTRIES)),
 )

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from tests.fuzz.changes import CHANGES
 from tests.fuzz.collateral import COLLATERAL
-from tests.fuzz.data_sets import DATA_SETS
+from tests.fuzz.data_sets import DATA_SETS, RECORDS
 from tests.fuzz.documents import DOCUMENTS
 from tests.fuzz.evidence import EVIDENCE
 from tests.fuzz.gateway import GATEWAY
@@ -15,7 +15,6 @@ from tests.fuzz.inputs import INPUTS
 from tests.fuzz.job_environment import JOB_ENVIRONMENT
 from tests.fuzz.joining import JOINING
 from tests.fuzz.long_jobs import LONG_JOBS
-from tests.fuzz.records import RECORDS
 from tests.fuzz.recovery.targets import RECOVERY
 from tests.fuzz.reviews import REVIEWS
 from tests.fuzz.services import SERVICES

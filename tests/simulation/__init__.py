@@ -13,7 +13,6 @@
 - ``history``: runs steps, and compares their outcomes with the model
 - ``operations``, ``faults``: the steps
 - ``stories``: writes, reads and shortens lists of steps
-- ``known``: the failures that the product still has
 - ``runs``: runs each story in a process of its own, on a copy of a cluster
 
 ``system.install`` cannot be undone, and must come before the first import of a role. So tests run ``__main__``.

@@ -77,9 +77,8 @@ def main(parser, options, clusters):
         report = run(kind, steps, seed)
         counts += report.counts + Counter(histories=1, failures=bool(report.failure))
         if options.story or (report.failure and options.keep_going):
-            print(*report.lines, *report.known.values(), sep="\n")
-        known = "".join(f", known failure {name}" for name in report.known)
-        print(f"seed {seed}, {kind}, messages {report.trace}{known}: {report.failure or 'no new failure'}", flush=True)
+            print(*report.lines, sep="\n")
+        print(f"seed {seed}, {kind}, messages {report.trace}: {report.failure or 'no failure'}", flush=True)
         if report.failure and not (options.story or options.keep_going):
             _explain(run, kind, steps, seed, report)
             return 1

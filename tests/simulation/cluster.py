@@ -4,9 +4,7 @@ import json
 import re
 import shlex
 import shutil
-import sqlite3
 from collections import Counter
-from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -18,7 +16,6 @@ from tests.support.vendor import known_rsa_keys
 
 CONTROLS = {"data_sets": True, "services": True, "maximum_lifetime": "90d"}
 AS_OPERATOR = f"--profile {OPERATOR}/profile.toml"
-_DATABASES = ("coordinator.db", "ledger.db", "ledger-checkpoint.db")
 
 
 class CommandError(Exception):
@@ -169,19 +166,25 @@ class Cluster:
             except CommandError:
                 continue  # it is restarting, and the admin looks again later
 
-    # -- docs/guides/coordinator/ledger.md
+    # -- docs/guides/recover.md
 
     def back_up_coordinator(self, number):
-        for name in _DATABASES:
-            with closing(sqlite3.connect(Path(COORDINATOR, name))) as database:
-                database.execute("VACUUM INTO ?", [f"{name}.backup-{number}"])
+        Path(f"main-{number}.backup").unlink(missing_ok=True)
+        self.run(COORDINATOR, f"keyquorum-coordinator backup --dir {COORDINATOR} --out main-{number}.backup")
 
     def restore_coordinator(self, number):
+        """Only the store is left."""
         self.kill(COORDINATOR)
-        for name in _DATABASES:
-            for file in Path(COORDINATOR).glob(f"{name}*"):
-                file.unlink()
-            Path(shutil.copy(f"{name}.backup-{number}", Path(COORDINATOR, name))).chmod(0o600)
+        for path in Path(COORDINATOR).iterdir():
+            if path.name not in ("artifacts", "ledger"):
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+        self.run(COORDINATOR, f"keyquorum-coordinator restore main-{number}.backup --dir {COORDINATOR}")
+        self.start(COORDINATOR)
+
+    def drop_tables(self):
+        self.kill(COORDINATOR)
+        for file in Path(COORDINATOR).glob("coordinator.db*"):
+            file.unlink()
         self.start(COORDINATOR)
 
     # -- docs/guides/custodian/restore.md, and docs/guides/incidents/custodian-loss.md

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.simulation import network
 from tests.simulation.kernel import clock
 from tests.simulation.lies import LIES
-from tests.simulation.model import DataSet, Grant, Invariant, Job, Key, Secret, Service, Thing, ViolationError
+from tests.simulation.model import DataSet, Grant, Invariant, Job, Key, Secret, Service, ViolationError
 from tests.simulation.operations import LATER, revoke_grant, rotate
 from tests.simulation.stories import COORDINATOR, OPERATOR, OWNERS, step
 
@@ -16,7 +16,6 @@ _RECOVERY_SECONDS = 180
 
 def _harm(history, fault, node):
     history.faults.add((fault, node))
-    history.all_faults.add((fault, node))
     return history.cluster.machines[node]
 
 
@@ -87,16 +86,23 @@ def custodian_lies(history):
 
 @step("restores")
 def back_up_coordinator(history):
-    history.cluster.back_up_coordinator(len(history.backed_up_at))
-    history.backed_up_at.append(clock.now)
+    if history.procedure(partial(history.cluster.back_up_coordinator, history.coordinator_backups)).ok:
+        history.coordinator_backups += 1
+
+
+@step("restores", 1.5)
+def drop_tables(history):
+    """The coordinator loses its job database. That is no fault which excuses a wrong or missing answer."""
+    history.cluster.drop_tables()
+    clock.run(3)
 
 
 @step("restores", 0.7, age=("0", "0", "1", "2", "4"))
 def restore_coordinator(history, age):
     """``age`` is the number of newer backups that are not used."""
-    if not history.backed_up_at:
+    if not history.coordinator_backups:
         return
-    number = max(len(history.backed_up_at) - 1 - int(age), 0)
+    number = max(history.coordinator_backups - 1 - int(age), 0)
     heal(history)  # an old backup is safe only if the custodians answer
     _restore_coordinator(history, number)
 
@@ -104,8 +110,6 @@ def restore_coordinator(history, age):
 def _restore_coordinator(history, number):
     _harm(history, "restored", COORDINATOR)
     history.cluster.restore_coordinator(number)
-    for thing in history.model.all(Thing):
-        thing.is_rolled_back |= thing.changed_at > history.backed_up_at[number]
 
 
 @step("losses", 0.4)
@@ -151,7 +155,7 @@ def lose_everything(history):
         revoke_grant(history, grant)
     history.shares.forget_leaves()
     _destroy(history, history.cluster.custodians)
-    _restore_coordinator(history, len(history.backed_up_at) - 1)
+    _restore_coordinator(history, history.coordinator_backups - 1)
     model.lose_history()
 
 
@@ -185,7 +189,6 @@ def heal(history):
             raise ViolationError(Invariant.RECOVERS, f"the admins of {', '.join(again)} had to approve too often")
         history.backups = dict.fromkeys(history.backups)  # the keys have new epochs
     _wait_until_serving(history)
-    history.wait_for_header_copies()
     history.faults.clear()
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 
 import keyquorum
-from tests.simulation import known, network
+from tests.simulation import network
 from tests.simulation.cluster import Cluster, CommandError
 from tests.simulation.kernel import Process, Thread, clock
 from tests.simulation.lies import Liar
@@ -14,7 +14,7 @@ from tests.simulation.lying_custodian import LyingCustodian
 from tests.simulation.model import NO, YES, Invariant, ViolationError
 from tests.simulation.programs import PASSPHRASE
 from tests.simulation.shares import Shares
-from tests.simulation.stories import COORDINATOR, PREFIXES, STEPS
+from tests.simulation.stories import PREFIXES, STEPS
 
 _PATIENCE = 8
 """During faults, a person interrupts an operation after so many seconds."""
@@ -54,14 +54,12 @@ class History:
         self.shares = Shares(model, self.lying_custodian.lies.__contains__)
         self.faults = set()
         """Pairs of fault and machine, since the cluster was last healed."""
-        self.all_faults = set()
-        self.backed_up_at = []
+        self.coordinator_backups = 0
         self.backups = {}
         """For each custodian with a backup, the newest epoch of each key in it."""
         self.declared_payroll = YES
         self.lines = []
         self.counts = Counter()
-        self.known_failures = {}
         self._sessions = {}
         self._step = ""
         network.taps += [self.liar.record, self.shares.record]
@@ -69,7 +67,7 @@ class History:
         network.forgers.append(self.lying_custodian.falsify)
 
     def take(self, step):
-        """Raises :class:`ViolationError`, unless that is a known failure after which the story can go on."""
+        """Raises :class:`ViolationError`."""
         name, *words = step.split()
         pairs = zip(STEPS[name].parameters, words, strict=True)
         arguments = [self.model.things.get(word) if kind in PREFIXES else word for kind, word in pairs]
@@ -78,19 +76,9 @@ class History:
         self._step = name
         self.counts["steps"] += 1
         self.lines.append(f"{clock.now:7.1f} s  {step}")
-        try:
-            STEPS[name](self, *arguments)
-        except ViolationError as violation:
-            self._judge(violation)
-        while self.shares.violations:
-            self._judge(self.shares.violations.pop(0))
-
-    def _judge(self, violation):
-        violation.known = known.name_of(violation, self)
-        if violation.known:
-            self.known_failures.setdefault(violation.known, str(violation))
-        if not violation.known or known.FAILURES[violation.known].ends_story:
-            raise violation
+        STEPS[name](self, *arguments)
+        if self.shares.violations:
+            raise self.shares.violations[0]
 
     # -- acting
 
@@ -114,11 +102,6 @@ class History:
         outcome = self.run(session.process, connected, meanwhile)
         del os.environ["KEYQUORUM_FOR"]
         return outcome
-
-    def wait_for_header_copies(self):
-        """A restored coordinator finds the rewraps that it has lost up to five seconds after a start or an erasure."""
-        if ("restored", COORDINATOR) in self.all_faults:
-            clock.run(6)
 
     def disconnect(self):
         for session in self._sessions.values():
@@ -157,10 +140,10 @@ class History:
 
     # -- judging
 
-    def must_work(self, outcome, is_allowed=YES, thing=None, invariant=Invariant.RECOVERS):
+    def must_work(self, outcome, is_allowed=YES, invariant=Invariant.RECOVERS):
         """Without faults, what is allowed succeeds."""
         if is_allowed == YES and not (outcome.ok or outcome.was_lied_to or self.faults):
-            raise ViolationError(invariant, f"{self._step} failed: {outcome.error}", thing)
+            raise ViolationError(invariant, f"{self._step} failed: {outcome.error}")
 
     def check_opening(self, outcome, person, thing, is_allowed, is_stored=YES):
         """Judges an attempt to get the content of ``thing``."""
@@ -170,5 +153,5 @@ class History:
         if outcome.ok and outcome.value != thing.content:
             raise ViolationError(Invariant.OPENS, f"{thing.name} had the content {outcome.value!r}")
         if outcome.is_honest_ok and is_stored == NO:
-            raise ViolationError(Invariant.DONE, f"the removed {thing.name} is still there", thing)
-        self.must_work(outcome, min(is_allowed, is_stored), thing, Invariant.OPENS)
+            raise ViolationError(Invariant.DONE, f"the removed {thing.name} is still there")
+        self.must_work(outcome, min(is_allowed, is_stored), Invariant.OPENS)

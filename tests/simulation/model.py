@@ -20,11 +20,9 @@ class Invariant(Enum):
 
 
 class ViolationError(Exception):
-    def __init__(self, invariant, text, thing=None):
+    def __init__(self, invariant, text):
         super().__init__(f"{invariant.value}, but {text}")
         self.invariant = invariant
-        self.thing = thing
-        self.known = ""
 
 
 def after(before, wanted, is_acknowledged):
@@ -43,9 +41,6 @@ class Thing:
     classification: str = "research"
     exists: int = YES
     """Whether the cluster keeps it."""
-    changed_at: float = 0
-    is_rolled_back: bool = False
-    """Whether the coordinator was restored from a backup that lacks a change of it."""
 
     @property
     def content(self):

@@ -44,16 +44,9 @@ def _folder(files):
 
 
 def _add(history, kind, name, owner, key, epoch, **more):
-    thing = kind(name=name, owner=owner, key=key.name, epochs={epoch}, changed_at=clock.now, **more)
+    thing = kind(name=name, owner=owner, key=key.name, epochs={epoch}, **more)
     history.model.things[name] = thing
     return thing
-
-
-def _change(history, thing, function):
-    """The owner changes what the coordinator stores about a thing."""
-    outcome = history.call(thing.owner, function)
-    thing.changed_at = clock.now
-    return outcome
 
 
 def _controls(model, thing):
@@ -101,7 +94,6 @@ def erase(history, key):
         approve = history.cluster.approve
         outcome = history.call(OPERATOR, lambda client: client.key_destroy(key.name, epoch), meanwhile=approve)
         key.erased[epoch] = after(NO, YES, outcome.ok)
-        history.wait_for_header_copies()
 
 
 # -- small secrets
@@ -141,7 +133,7 @@ def push(history, owner, key, new_data):
     history.must_work(sealed, history.model.stands(owner))
     if sealed.ok:
         data = _add(history, DataSet, new_data, owner, key, sealed.value.epoch, first_epoch=sealed.value.epoch)
-        outcome = _change(history, data, lambda client: client.data_push(f"{new_data}.kqs"))
+        outcome = history.call(data.owner, lambda client: client.data_push(f"{new_data}.kqs"))
         data.exists = after(NO, YES, outcome.is_honest_ok)
         history.must_work(outcome, history.model.stands(owner))
 
@@ -187,14 +179,14 @@ def rewrap(history, data):
     epoch = model.things[data.key].newest
     if epoch > max(data.epochs):
         outcome = history.call(data.owner, lambda client: client.data_rewrap(data.name, to_epoch=epoch))
-        history.must_work(outcome, min(_controls(model, data), model.is_usable(data)), data, Invariant.OPENS)
+        history.must_work(outcome, min(_controls(model, data), model.is_usable(data)), Invariant.OPENS)
         data.epochs = {epoch} if outcome.is_honest_ok else data.epochs | {epoch}
 
 
 @step("grants", 0.5)
 def remove(history, data):
-    outcome = _change(history, data, lambda client: client.data_remove(data.name, force=True))
-    history.must_work(outcome, _controls(history.model, data), data, Invariant.DONE)
+    outcome = history.call(data.owner, lambda client: client.data_remove(data.name, force=True))
+    history.must_work(outcome, _controls(history.model, data), Invariant.DONE)
     data.exists = after(data.exists, NO, outcome.is_honest_ok)
     _end(history.model.grants(data), outcome)
 
@@ -209,10 +201,10 @@ def _end(grants, outcome):
 def grant(history, data, other, new_grant):
     if other != data.owner:
         limits = {"to": other, "until": "30d", "decrypt": True}
-        outcome = _change(history, data, lambda client: client.grant_create(data.name, **limits))
+        outcome = history.call(data.owner, lambda client: client.grant_create(data.name, **limits))
         model = history.model
         is_allowed = min(_controls(model, data), model.stands(other), model.is_usable(data))
-        history.must_work(outcome, is_allowed, data, Invariant.DONE)
+        history.must_work(outcome, is_allowed, Invariant.DONE)
         _end(model.grants(data, other), outcome)
         grant_id = outcome.value.id if outcome.ok else ""
         history.model.things[new_grant] = Grant(data, other, grant_id, after(NO, YES, outcome.is_honest_ok))
@@ -222,7 +214,7 @@ def grant(history, data, other, new_grant):
 def revoke_grant(history, grant):
     if grant.id:
         outcome = history.call(grant.data.owner, lambda client: client.grant_revoke(grant.id))
-        history.must_work(outcome, min(_controls(history.model, grant.data), grant.holds), grant.data, Invariant.DONE)
+        history.must_work(outcome, min(_controls(history.model, grant.data), grant.holds), Invariant.DONE)
         _end([grant], outcome)
 
 
@@ -316,7 +308,7 @@ def lease(history, service):
 @step("services")
 def revoke_service(history, service):
     outcome = history.call(service.owner, lambda client: client.service_revoke(service.name))
-    history.must_work(outcome, min(_controls(history.model, service), -service.is_revoked), service, Invariant.DONE)
+    history.must_work(outcome, min(_controls(history.model, service), -service.is_revoked), Invariant.DONE)
     service.is_revoked = after(service.is_revoked, YES, outcome.ok)
 
 
@@ -352,19 +344,17 @@ def result(history, job):
     """A job can fail during faults. But it stays known, and a result that was there once stays."""
     model = history.model
     shown = history.call(job.owner, lambda client: client.job(job.id))
-    history.must_work(shown, model.stands(job.owner), job, Invariant.DONE)
+    history.must_work(shown, model.stands(job.owner), Invariant.DONE)
     if job.has_result or (shown.is_honest_ok and shown.value.state == "completed"):
         outcome = history.call(job.owner, lambda client: _echo(client, job.id))
-        if not job.has_result:
-            job.has_result = True
-            job.changed_at = clock.now
+        job.has_result = True
         is_allowed = min(model.stands(job.owner), model.is_usable(job), job.exists)
         history.check_opening(outcome, job.owner, job, max(is_allowed, MAYBE))  # the owner keeps the job's key
 
 
 @step("jobs", 2)
 def cancel(history, job):
-    outcome = _change(history, job, lambda client: client.cancel(job.id))
+    outcome = history.call(job.owner, lambda client: client.cancel(job.id))
     if outcome.is_honest_ok and outcome.value.state == "cancelled":
         job.cancelled_at = job.cancelled_at or clock.now
 

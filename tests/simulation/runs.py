@@ -24,8 +24,7 @@ _CPU_SECONDS = 300
 @dataclass
 class Report:
     failure: str = ""
-    """Empty if the story has passed, or has only known failures."""
-    known: dict = field(default_factory=dict)
+    """Empty if the story has passed."""
     lines: list = field(default_factory=list)
     counts: Counter = field(default_factory=Counter)
     trace: str = ""
@@ -110,9 +109,9 @@ def _in_child(work, saved, seed, other_cluster):
     try:
         work(history, saved)
     except ViolationError as violation:
-        failure = "" if violation.known else str(violation)
+        failure = str(violation)
     except Exception as error:
         failure = f"{type(error).__name__}: an unexpected error\n{traceback.format_exc()}"
     history.counts["shares"] = history.shares.count
     outputs = "".join(f"-- {each.machine.name}\n{each.output.getvalue()}" for each in history.cluster.processes)
-    return Report(failure, history.known_failures, history.lines, history.counts, trace.hexdigest()[:12], outputs)
+    return Report(failure, history.lines, history.counts, trace.hexdigest()[:12], outputs)

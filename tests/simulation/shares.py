@@ -50,7 +50,7 @@ class Shares:
         """A release that began before the job's end may still be answered."""
         for how, ended_at in (("revoked", job.revoked_at), ("cancelled", job.cancelled_at)):
             if ended_at is not None and self._asked_at[job.id] > ended_at:
-                self._report(Invariant.REVOKED, f"{custodian} sent a share for the {how} job {job.name}", job)
+                self._report(Invariant.REVOKED, f"{custodian} sent a share for the {how} job {job.name}")
 
     def _report(self, *details):
         self.violations.append(ViolationError(*details))

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.known import FAILURES
 from tests.simulation.stories import shorten
 
 pytestmark = pytest.mark.slow
@@ -39,7 +38,6 @@ def test_every_operation_works_in_an_upgraded_cluster(simulate):
     assert set(re.findall(r"-> (\S+)", told)) == {"ok"}, told
     assert "result j1 -> ok -> ok" in audit
     assert "pull bob d0 -> ok" in audit
-    assert "known failure" not in audit
 
 
 def test_custodians_return_with_the_coordinator_and_rights_are_signed_again(simulate):
@@ -101,11 +99,15 @@ def test_lies_reach_their_victims(simulate, tmp_path):
     assert "the lie: /keyquorum.v1." in (tmp_path / "outputs").read_text()
 
 
-@pytest.mark.parametrize("name", FAILURES)
-def test_a_known_failure_is_still_found(simulate, name):
-    """If this fails because of your fix, delete the entry, and its row in the manual."""
-    assert f"known failure {name}" in simulate("--story", FAILURES[name].story)
-    assert f"`{name}`" in (ROOT / "docs/simulation.md").read_text()
+def test_a_backup_of_any_age_and_dropped_tables_lose_nothing(simulate):
+    story = (
+        "2-of-3; submit alice k0 later j1; back_up_coordinator; cancel j1; new_roster; rotate k0; rewrap d0; erase k0;"
+        "push alice k0 d1; grant d1 bob g1; add_member alice carol; submit bob k0 later j2; restore_coordinator 0;"
+        "heal; pull bob d1; revoke_grant g1; remove d0; drop_tables; show_key k0; pull carol d1"
+    )
+    told, _, audit = simulate("--story", story).partition("The story has ended")
+    assert set(re.findall(r"-> (\S+)", told)) == {"ok"}, told
+    assert "result j2 -> ok -> ok" in audit
 
 
 @pytest.mark.quick
