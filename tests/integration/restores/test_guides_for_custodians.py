@@ -114,6 +114,6 @@ def test_a_custodian_without_a_backup_is_replaced(linked):
     revoking.finish(None)
     linked.sign_all("per")
     linked.until("olga", "keyquorum revoke list", "a custodian was lost")
-    assert "stale" not in linked.run("olga", guide("key show", KEY="demo"))
+    linked.until("olga", guide("key show", KEY="demo"), r"(?s)\A(?!.*- +is-1)")  # the last column has stale ones
     linked.run("olga", guide("key ceremonies"))
     require_whole(linked, "first")
