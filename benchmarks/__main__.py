@@ -40,7 +40,7 @@ from benchmarks import (
 )
 from benchmarks.peers import limits
 from benchmarks.peers import table as peers
-from benchmarks.scale import audit, capacity, changes, gate, growth, ledger, status, streaming
+from benchmarks.scale import audit, capacity, changes, gate, growth, ledger, rebuild, status, streaming
 
 PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "peers": peers.measure,
@@ -76,6 +76,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "growth": growth.measure,
     "first-status": growth.measure_first_status,
     "status": status.measure,
+    "rebuild": rebuild.measure,
 }
 
 

@@ -22,6 +22,7 @@ from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.messages import ceremony_message, health_messages
 from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.background import Shared
+from keyquorum_coordinator.backup.create import last_backup
 from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import Link
@@ -143,6 +144,7 @@ class StatusReporter:
             now=int(self._clock()),
             custodians=self._custodians(),
             keys_digest=keys.digest,
+            backup_at=await self._database.read(last_backup),
             storage_problems=await self._storage_problems(),
             ceremonies=[ceremony_message(each) for each in await self._ceremonies.records(running=True)],
             ledger=self._ledger(),

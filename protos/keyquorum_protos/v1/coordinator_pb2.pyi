@@ -178,6 +178,7 @@ class ClusterStatusResponse(_message.Message):
     QUARANTINED_FIELD_NUMBER: _builtins.int
     REFUSES_CLASSIFICATIONS_FIELD_NUMBER: _builtins.int
     DELEGATION_ENDS_FIELD_NUMBER: _builtins.int
+    BACKUP_AT_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
     """DSSE envelope of the roster. Callers compare it with the one that they have pinned."""
     version: _builtins.str
@@ -189,6 +190,8 @@ class ClusterStatusResponse(_message.Message):
     """Changes whenever the epochs or the keys in a custodian's description do. Empty in earlier releases."""
     refuses_jobs: _builtins.str
     """Why its policy admits no job and no key request. Empty if it could."""
+    backup_at: _builtins.int
+    """When the coordinator's last backup was made, in Unix seconds. 0 for never. Absent in earlier releases."""
     @_builtins.property
     def custodians(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustodianStatus]: ...
     @_builtins.property
@@ -207,7 +210,9 @@ class ClusterStatusResponse(_message.Message):
 
     @_builtins.property
     def storage_problems(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """For each store of the coordinator that does not work, the reason."""
+        """For each store of the coordinator that does not work, the reason. `rebuilding` and `lost` say what its database
+        still lacks.
+        """
 
     @_builtins.property
     def workers(self) -> _containers.RepeatedCompositeFieldContainer[Global___WorkerStatus]:
@@ -261,12 +266,15 @@ class ClusterStatusResponse(_message.Message):
         quarantined: _abc.Iterable[_builtins.str] | None = ...,
         refuses_classifications: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         delegation_ends: _abc.Iterable[_custodian_pb2.End] | None = ...,
+        backup_at: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["ledger", b"ledger"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__backup_at: _TypeAlias = _typing.Literal["backup_at"]  # noqa: Y015
+    _WhichOneofArgType__backup_at: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_at) -> _WhichOneofReturnType__backup_at | None: ...
 
 Global___ClusterStatusResponse: _TypeAlias = ClusterStatusResponse  # noqa: Y015
 

@@ -20,6 +20,8 @@ class BackupHealth:
     """The epochs, as key id and number, whose seeds are not in the newest backups of a quorum."""
     verified: bool
     """Whether every custodian that counts here has just signed its part."""
+    coordinator: int | None = None
+    """As ``made_at``, for the coordinator's backup. This is not verified."""
 
     @property
     def covered(self) -> bool:
@@ -29,24 +31,29 @@ class BackupHealth:
     def as_dict(self, now: int) -> dict[str, object]:
         """The same data as a dictionary for JSON, with the ages at ``now``."""
         return {
-            "custodians": {
-                name: {"made_at": made_at, "age_seconds": max(0, now - made_at) if made_at else None}
-                for name, made_at in self.made_at.items()
-            },
+            "custodians": {name: _age(made_at, now) for name, made_at in self.made_at.items()},
+            "coordinator": _age(self.coordinator, now),
             "covered": self.covered,
             "uncovered": [{"key_id": key_id, "epoch": epoch} for key_id, epoch in self.uncovered],
             "verified": self.verified,
         }
 
 
-def backup_health(custodians: Sequence[CustodianHealth], keys: Sequence[KeyHealth]) -> BackupHealth:
+def backup_health(
+    custodians: Sequence[CustodianHealth], keys: Sequence[KeyHealth], coordinator: int | None = None
+) -> BackupHealth:
     """Canaries protect no data, so they need no backup."""
     uncovered = [(key.key_id, key.epoch) for key in keys if not key.canary and not _is_covered(key, custodians)]
     return BackupHealth(
         made_at={custodian.custodian: custodian.backup_at for custodian in custodians},
         uncovered=tuple(sorted(uncovered)),
         verified=all(custodian.verified for custodian in custodians if custodian.backup_at is not None),
+        coordinator=coordinator,
     )
+
+
+def _age(made_at: int | None, now: int) -> dict[str, int | None]:
+    return {"made_at": made_at, "age_seconds": max(0, now - made_at) if made_at else None}
 
 
 def _is_covered(key: KeyHealth, custodians: Sequence[CustodianHealth]) -> bool:

@@ -105,6 +105,8 @@ class ClusterStatus:
     """The keys from before the upgrade whose newest epoch the ledger does not know. They take no new work."""
     import_due: bool = False
     """Whether the ledger still has to import the epochs from before the upgrade."""
+    coordinator_backup_at: int | None = None
+    """When the coordinator's last backup was made, as it reports. 0 for never, and None if it runs an earlier release."""
 
     @property
     def headline(self) -> str:
@@ -141,7 +143,7 @@ class ClusterStatus:
     @property
     def backups(self) -> BackupHealth:
         """The age of each custodian's backup, and whether the backups of a quorum cover every epoch in use."""
-        return backup_health(self.custodians, self.keys)
+        return backup_health(self.custodians, self.keys, self.coordinator_backup_at)
 
     @property
     def jurisdictions(self) -> Mapping[str, tuple[CustodianHealth, ...]]:
@@ -303,6 +305,7 @@ async def cluster_status(
         calendar=calendar,
         prospects=judged.prospects,
         unconfirmed_jobs=message.unconfirmed_jobs,
+        coordinator_backup_at=message.backup_at if message.HasField("backup_at") else None,
         workers=workers,
         worker_counts=dict(message.worker_counts),
         findings=find(

@@ -138,7 +138,8 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
 def _backups(status: ClusterStatus, star: str) -> Iterator[Text]:
     backups = status.backups
     ages = [f"{name} {'unknown' if at is None else _ago(status.now, at)}" for name, at in backups.made_at.items()]
-    yield Text.assemble((f"backups{'' if backups.verified else star}: ", "bold"), ", ".join(ages))
+    own = "" if backups.coordinator is None else f"; coordinator{star} {_ago(status.now, backups.coordinator)}"
+    yield Text.assemble((f"backups{'' if backups.verified else star}: ", "bold"), ", ".join(ages) + own)
     if backups.covered:
         yield Text("  The backups of a quorum cover every epoch in use.", style="green")
         return

@@ -1,0 +1,29 @@
+"""The real MinIO on loopback, with dummy credentials and without its calls home."""
+
+from contextlib import contextmanager
+from urllib.request import urlopen
+
+from tests.support.outside.programs import running
+
+SECRET = "testsecret123testsecret123"
+
+
+@contextmanager
+def minio(folder, port):
+    settings = {"MINIO_ROOT_USER": "testkey", "MINIO_ROOT_PASSWORD": SECRET}
+    off = dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off")
+    address = f"127.0.0.1:{port}"
+
+    def ready():
+        with urlopen(f"http://{address}/minio/health/cluster"):
+            return True
+
+    (folder / "disk" / "bucket").mkdir(parents=True)  # MinIO takes a folder of its disk as a bucket
+    with running("minio", "server", "--address", address, "disk", folder=folder, ready=ready, **settings, **off):
+        yield {
+            "AWS_ENDPOINT": f"http://{address}",
+            "AWS_ALLOW_HTTP": "true",
+            "AWS_REGION": "us-east-1",
+            "AWS_ACCESS_KEY_ID": "testkey",
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+        }
