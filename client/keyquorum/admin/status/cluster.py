@@ -106,7 +106,7 @@ class ClusterStatus:
     import_due: bool = False
     """Whether the ledger still has to import the epochs from before the upgrade."""
     coordinator_backup_at: int | None = None
-    """When the coordinator's last backup was made, as it reports. 0 for never, and None if it runs an earlier release."""
+    """When the coordinator's last backup was made, as it reports. 0 for never, and None for an earlier release."""
 
     @property
     def headline(self) -> str:
