@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from keyquorum.admin.operators.dependents import Dependent
     from keyquorum.admin.operators.drills import DrillState, FinishedDrill
     from keyquorum.admin.operators.revocations import HeldRevocations
+    from keyquorum.admin.status.backups import BackupHealth
     from keyquorum.admin.status.cluster import ClusterStatus
     from keyquorum.admin.status.findings import Finding
     from keyquorum.admin.status.health import CustodianHealth, KeyHealth
@@ -107,6 +108,7 @@ __all__ = [
     "ApprovalRecord",
     "AsyncCipher",
     "AsyncClient",
+    "BackupHealth",
     "CalendarEntry",
     "CeremonyRecord",
     "CertificateOffers",
@@ -201,6 +203,7 @@ _HOMES = {
     "keyquorum.admin.operators.revocations": ("HeldRevocations",),
     "keyquorum_runtime.outlook.calendar": ("CalendarEntry",),
     "keyquorum_runtime.outlook.prospects": ("Prospect",),
+    "keyquorum.admin.status.backups": ("BackupHealth",),
     "keyquorum.admin.status.cluster": ("ClusterStatus",),
     "keyquorum.admin.status.findings": ("Finding",),
     "keyquorum.admin.status.health": ("CustodianHealth", "KeyHealth"),

@@ -90,7 +90,7 @@ from keyquorum_coordinator.ledger.folder import enter_folder
 from keyquorum_coordinator.ledger.http import LedgerReader
 from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
-from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest
+from keyquorum_coordinator.ledger.restoring.newest_file import is_from_backup, keep_newest
 from keyquorum_coordinator.ledger.restoring.recovery import Recovery
 from keyquorum_coordinator.ledger.restoring.succeeding import begin_as_successor
 from keyquorum_coordinator.ledger.sequencer import Sequencer
@@ -240,6 +240,7 @@ class CoordinatorServer:
             pass_on=self.witnesses.update_restored,
             on_change=self._say_health,
             keep=partial(keep_newest, config.directory),
+            is_from_backup=is_from_backup(config.directory),
         )
         self._reader = LedgerReader(self.sequencer, self.cosignatures, DecidedRosters(self.changes, trust.roster))
         self.independent = IndependentWitnesses(

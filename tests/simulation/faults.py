@@ -7,7 +7,7 @@ from tests.simulation import network
 from tests.simulation.kernel import clock
 from tests.simulation.lies import LIES
 from tests.simulation.model import DataSet, Grant, Invariant, Job, Key, Secret, Service, ViolationError
-from tests.simulation.operations import LATER, revoke_grant, rotate
+from tests.simulation.operations import LATER, lease, revoke_grant, rotate
 from tests.simulation.stories import COORDINATOR, OPERATOR, OWNERS, step
 
 _CLOCK_ERRORS = {"+8h": 8 * 3600, "+1m": 60, "-1m": -60, "-8h": -8 * 3600}
@@ -142,15 +142,18 @@ def lose_several(history, count):
     _destroy(history, lost)
 
 
-@step("losses", 0.05)
-def lose_everything(history):
-    """The coordinator's backup is older than the custodians', and all of them lack the last revocations."""
+@step("losses", 0.05, older=("coordinator", "custodians"))
+def lose_everything(history, older):
+    """The backups of the ``older`` lack leaves that the others have, and all of them lack the last revocation."""
     model = history.model
     heal(history)
     clock.run(5)  # running jobs end
     back_up_coordinator(history)
     rotate(history, model.things["k0"])
     _back_up(history, history.cluster.custodians)
+    if older == "custodians":
+        lease(history, model.things["v0"])
+        back_up_coordinator(history)
     for grant in model.all(Grant)[:1]:
         revoke_grant(history, grant)
     history.shares.forget_leaves()

@@ -40,10 +40,11 @@ def test_every_operation_works_in_an_upgraded_cluster(simulate):
     assert "pull bob d0 -> ok" in audit
 
 
-def test_custodians_return_with_the_coordinator_and_rights_are_signed_again(simulate):
+@pytest.mark.parametrize("older", ["coordinator", pytest.param("custodians", marks=pytest.mark.soak)])
+def test_custodians_return_with_the_coordinator_and_rights_are_signed_again(simulate, older):
     story = (
-        "2-of-3; grant d0 bob g1; grant d0 carol g2; add_member alice carol; lose_everything; heal; pull bob d0;"
-        "pull carol d0; decrypt carol s0; grant d0 bob g3; add_member alice carol; revoke_service v0"
+        f"2-of-3; grant d0 bob g1; grant d0 carol g2; add_member alice carol; lose_everything {older}; heal;"
+        "pull bob d0; pull carol d0; decrypt carol s0; grant d0 bob g3; add_member alice carol; revoke_service v0"
     )
     told, _, audit = simulate("--story", story).partition("The story has ended")
     assert len(re.findall(r"-> REVOKED: .*missing history", told)) == 3, told

@@ -23,6 +23,7 @@ from keyquorum_coordinator.backup.create import note_backup
 from keyquorum_coordinator.backup.file import About, DatabaseEntry, Entry, FileEntry, RowEntry, open_key, read_entries
 from keyquorum_coordinator.backup.folder import COPY_KEY, read_copy
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, parse_config
+from keyquorum_coordinator.ledger.restoring.newest_file import note_restore
 from keyquorum_coordinator.ledger.setup import open_log, recreate_ledger
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.storage.objects import cause_of, open_objects
@@ -74,6 +75,7 @@ def restore_backup(source: BinaryIO, passphrase: str, directory: Path, places: P
         replace_file(directory / name, content, mode=0o600)
     signer = load_log_key(config.path(config.log_key))
     is_same_ledger = signer.origin == about.origin
+    note_restore(directory)
     source.seek(start)
     filled = dict(_fill(config, read_entries(key, source), with_ledger=is_same_ledger))
     if not is_same_ledger:  # the ledger was continued since. The store and the custodians have the new one's leaves

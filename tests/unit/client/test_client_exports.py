@@ -24,6 +24,7 @@ NAMES = [
     "ApprovalRecord",
     "AsyncCipher",
     "AsyncClient",
+    "BackupHealth",
     "CalendarEntry",
     "CeremonyRecord",
     "CertificateOffers",

@@ -90,6 +90,7 @@ class Confirmation:
         pass_on: Callable[[SignedCheckpoint], Awaitable[None]],
         on_change: Callable[[], None] = lambda: None,
         keep: Callable[[SignedCheckpoint | None], None] = lambda newest: None,
+        is_from_backup: bool = False,
     ) -> None:
         self._ledger = log
         self._sequencer = sequencer
@@ -98,7 +99,8 @@ class Confirmation:
         self._on_change = on_change
         self._keep = keep
         self._pass_on = pass_on
-        self._vouching = Vouching(fanout, cosigned=lambda: log.witnessed)
+        # With the last cosignatures of a backup, restored custodians would take its history for the whole one.
+        self._vouching = Vouching(fanout, cosigned=lambda: None if is_from_backup else log.witnessed)
         self._returns: dict[str, asyncio.Task[None]] = {}
         self._name = log_name(log.keys)
         self._known: dict[str, _Known] = {}

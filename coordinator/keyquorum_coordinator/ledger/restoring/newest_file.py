@@ -1,6 +1,7 @@
 """The file in which a coordinator keeps the newest checkpoint that custodians showed it, while its own ledger is older.
 
-``ledger status`` reads it to say what is missing, and ``ledger continue`` to name the old log's last checkpoint.
+``ledger status`` reads it to say what is missing, and ``ledger continue`` to name the old log's last checkpoint. An
+empty file beside it says that the ledger is from a backup, and that no custodian has confirmed it since.
 """
 
 from __future__ import annotations
@@ -14,21 +15,33 @@ from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["keep_newest", "read_newest"]
+__all__ = ["is_from_backup", "keep_newest", "note_restore", "read_newest"]
 
 _NAME: Final = "ledger-newest.checkpoint"
+_RESTORED: Final = "ledger-restored.checkpoint"
 
 
 def keep_newest(directory: Path, newest: SignedCheckpoint | None) -> None:
-    """Replace the file, or delete it. Raises ``STORAGE``."""
+    """Replace the file, or delete both. Raises ``STORAGE``."""
     file = directory / _NAME
     if newest is not None:
         replace_file(file, newest.encode())
         return
     try:
         file.unlink(missing_ok=True)
+        (directory / _RESTORED).unlink(missing_ok=True)
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{file} can't be deleted", actual=error.strerror) from None
+
+
+def note_restore(directory: Path) -> None:
+    """Raises ``STORAGE``."""
+    replace_file(directory / _RESTORED, b"")
+
+
+def is_from_backup(directory: Path) -> bool:
+    """Whether the ledger can have had more leaves than this coordinator knows."""
+    return (directory / _RESTORED).exists()
 
 
 def read_newest(directory: Path, log: LogKeys) -> SignedCheckpoint | None:
