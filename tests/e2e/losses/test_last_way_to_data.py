@@ -11,7 +11,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from tests.support.boards.linked import PASSPHRASE, linked
 
 __all__ = ["linked"]
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
 
 
 def test_commands_refuse_or_warn_first(linked):
@@ -60,5 +60,7 @@ def test_commands_refuse_or_warn_first(linked):
     signed = linked.home("olga") / "sanctions.json"
     sign = "keyquorum policy sign-list sanctions list.json --cluster demo --version 1"
     linked.run("olga", f"{sign} {signers} --out {signed}")
+    linked.run("olga", f"{sign} {signer} --out proposed.json")
+    assert "the sanctions list STOPS NOTHING" in linked.run("olga", "keyquorum sign --add proposed.json")
     assert "the sanctions list STOPS NOTHING" in linked.run("ch-1", f"keyquorum-custodian install {signed} --dir DIR")
     assert "STOPS NOTHING" in linked.run("ch-1", "keyquorum-custodian status --dir DIR", None)

@@ -43,8 +43,9 @@ def make_data(linked, home):
         job = client.submit(home / "job", key="demo").id
         client.encrypt("demo", b"cohort", home / "cohort.kqs", name="cohort", **labels)
         client.encrypt("demo", b"notes", home / "notes.kqd", data_key=True, **labels)
-        client.encrypt("demo", b"removed", home / "removed.kqs", name="removed", **labels)
-        for name in ("cohort", "scans", "removed"):
+        for name in ("removed", "changed"):
+            client.encrypt("demo", name.encode(), home / f"{name}.kqs", name=name, **labels)
+        for name in ("cohort", "scans", "removed", "changed"):
             client.data_push(home / f"{name}.kqs")
         client.data_remove("removed")
         cipher = client.cipher("demo", **labels)
@@ -61,6 +62,18 @@ def make_data(linked, home):
     return job, packed, derived
 
 
+def damage_store(home):
+    """Changes the last byte of the data set ``changed``, and adds a cut record. Returns that record's path."""
+    file = (home / "changed.kqs").read_bytes()
+    (block,) = (path for path in home.glob("store/data/*/0/*") if path.read_bytes() in file)
+    content = block.read_bytes()
+    block.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
+    record = next(home.glob("store/records/*/*.data-set.*"))
+    cut = record.with_suffix("." + "0" * 64)
+    cut.write_bytes(record.read_bytes()[:-10])
+    return cut.relative_to(home / "store").as_posix()
+
+
 def test_every_kind_of_data_opens_after_the_cluster_is_gone(linked):
     guide = Guide("incidents/no-cluster.md")
     home = linked.home("alice")
@@ -72,6 +85,7 @@ def test_every_kind_of_data_opens_after_the_cluster_is_gone(linked):
         linked.run(name, f"keyquorum-custodian backup --dir DIR --to vault.pub --out {name}.backup")
     linked.stop(WORKER, COORDINATOR, *CUSTODIANS)
     shutil.copytree(linked.folder(COORDINATOR) / "artifacts", home / "store")
+    cut_record = damage_store(home)
     shutil.copy(linked.folder("alice") / "alice.key.json", home)
     for party in ("alice", COORDINATOR, *CUSTODIANS):
         shutil.rmtree(linked.folder(party))
@@ -88,7 +102,9 @@ def test_every_kind_of_data_opens_after_the_cluster_is_gone(linked):
         shutil.copy(linked.home(name) / f"{name}.kqr", home)
     outcome = linked.json("alice", f"{guide('--answer')} {more}", 1)
 
-    assert {name: error["reason"] for name, error in outcome["failed"].items()} == {"cut": "ARTIFACT"}
+    reasons = {name: error["reason"] for name, error in outcome["failed"].items()}
+    assert reasons == {"cut": "ARTIFACT", "data/changed": "ARTIFACT"}
+    assert outcome["left_out"] == [cut_record]
     opened = home / "rescue/opened"
     files = {path.relative_to(opened).as_posix(): path.read_bytes() for path in opened.rglob("*") if path.is_file()}
     key = json.loads(files.pop("keys/demo.1.tokenize.people.json"))

@@ -26,6 +26,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, peek_payload, peek_type, sign
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import (
+    CUSTODIANS_POLICY,
     MAX_STORED,
     MEMBERS,
     REFUSAL,
@@ -140,7 +141,7 @@ class Inbox:
         if item.kind == REQUEST or not item.missing or item.state == "superseded" or not item.showable:
             return item
         document = view.documents[item.digest]
-        changes = (*item.changes, *self._key_changes(document))
+        changes = (*item.changes, *self._key_changes(document), *_unread_list(view, document))
         return replace(item, changes=changes, consequences=self.consequences([document], view))
 
     def _key_changes(self, order: Document) -> list[str]:
@@ -521,3 +522,14 @@ def _check_words(needed: dict[str, str], typed: str) -> None:
                 f"this list gives the name of {member} to other keys, and you did not type their words",
                 next_step="Call this owner, and give the words with --words. If they differ, refuse the list.",
             )
+
+
+def _unread_list(view: OperatorView, document: Document) -> list[str]:
+    """A warning for a sanctions or export list that the policy in force ignores."""
+    from keyquorum.admin.inbox.rules import Rules
+    from keyquorum_core.policy.lists import LIST_KINDS
+
+    if document.kind not in LIST_KINDS.values() or (policy := view.base(CUSTODIANS_POLICY)) is None:
+        return []
+    rules = Rules({CUSTODIANS_POLICY: policy}, int(time.time()))
+    return [f"! As it is, {warning}." for warning in rules.warnings_of_list(document.kind)]

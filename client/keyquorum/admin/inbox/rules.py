@@ -20,6 +20,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, PolicyBundle
 from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Seat, WorkerFacts
 from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, Known
+from keyquorum_core.policy.lists import warnings_of_unread
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations
@@ -60,6 +61,11 @@ class Rules:
         """Whether the custodians' policies give the same answers under both."""
         bodies = [[each.body for slot in _READ_BY_POLICIES if (each := r.documents.get(slot))] for r in (self, other)]
         return bodies[0] == bodies[1] and self.quorum == other.quorum
+
+    def warnings_of_list(self, kind: str) -> list[str]:
+        """A warning if the custodians' policy does not read the list of this bulletin ``kind``."""
+        bundle = self._read(_POLICY, CUSTODIANS_POLICY)
+        return [] if bundle is None else warnings_of_unread([kind], bundle.policies.lists)
 
     @property
     def roster(self) -> Roster:
