@@ -220,7 +220,8 @@ class CoordinatorServer:
         self.outbox = Outbox(self.database, self.sequencer)
         self.denials = Denials(self.outbox, clock=clock)
         self.cosignatures = Cosignatures(trust.roster.log_trust(), self.database)
-        contents = Contents(self.database, self.fanout, clock)
+        self.records = Records(self.database, store, trust.roster.cluster_id)
+        contents = Contents(self.database, self.fanout, clock, self.records)
         self.witnesses = Witnesses(
             self.sequencer,
             self.fanout,
@@ -277,7 +278,6 @@ class CoordinatorServer:
             clock=clock,
             on_leaf=self.outbox.wake,
         )
-        self.records = Records(self.database, store, trust.roster.cluster_id)
         self.catching_up = CatchingUp(
             self.database,
             store,

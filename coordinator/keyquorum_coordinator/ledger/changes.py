@@ -86,6 +86,7 @@ class Changes:
             await self.contents.keep(content)
         now, known = int(self._clock()), stored and len(content) <= _SMALL  # it was read a moment ago
         leaf = leaf_of(content, now) if known else await asyncio.to_thread(leaf_of, content, now)
+        await self.contents.save(leaf.content_sha256)
         earlier = 0
         while not await self._append_as(leaf, change_id(leaf.content_sha256, earlier)):
             earlier += 1

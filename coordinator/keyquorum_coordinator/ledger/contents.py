@@ -22,13 +22,14 @@ from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.records import Records
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH
 from keyquorum_core.changes.rules import MAX_CONTENT, name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.encoding.strict_json import compact
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_previous, peek_roster
@@ -52,6 +53,7 @@ _MALFORMED: Final = ""
 """The kind of a content that cannot be read."""
 _TURN_SECONDS: Final = 0.25
 _ANSWER_SECONDS: Final = 5.0
+_SAVE_SECONDS: Final = 2.0
 _RECENT_BYTES: Final = 1 << 20
 _SMALL: Final = 1 << 16
 _STORE: Final = """
@@ -64,8 +66,11 @@ _log = logger()
 class Contents:
     """``clock`` returns unix seconds."""
 
-    def __init__(self, database: Database, fanout: Fanout, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, database: Database, fanout: Fanout, clock: Callable[[], float], records: Records | None = None
+    ) -> None:
         self._database = database
+        self._records = records
         self._fanout = fanout
         self._clock = clock
         self._recent: Cache[str, bytes] = Cache(8)
@@ -85,6 +90,17 @@ class Contents:
         """Only a ``limited`` change counts for its owner's quota. Raises :class:`MalformedError`, ``QUOTA`` and
         ``STORAGE``."""
         await self._database.write(await self.storing(content, limited=limited))
+
+    async def save(self, sha256: str) -> None:
+        """Write a stored content to the object store. Call this before its leaf is written: if only the database had
+        it, its loss would leave a leaf that no one can read past. But a revocation must enter while the store fails."""
+        if self._records is None:
+            return
+        try:
+            async with asyncio.timeout(_SAVE_SECONDS):
+                await self._records.save_if_changed(things.CHANGE, sha256)
+        except (TimeoutError, UnavailableError):
+            _log.info("ledger.content_saved_later", digest=sha256)
 
     async def storing(self, content: bytes, *, limited: bool = True, short: bool = False) -> Callable[[Session], None]:
         """The work of :meth:`keep`, for a transaction of the caller. A ``short`` content needs no other thread."""

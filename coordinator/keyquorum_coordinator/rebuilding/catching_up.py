@@ -39,7 +39,7 @@ _STORED: Final = (
     "Jobs/", "Artifacts/", "Workers/", "DataStore/", "Services/", "Reviews/", "DataNotices/ListUses",
     "Sealing/GetJobData", "Sealing/FindData", "Sealing/AddGrant", "Sealing/ListGrants", "Sealing/RevokeGrant",
 )  # fmt: skip
-_OF_KEYS: Final = ("Keys/", "Sealing/GetKey", "DataNotices/")
+_ALSO_AT_CUSTODIANS: Final = ("Keys/", "Sealing/GetKey", "DataNotices/", "Changes/Enter")
 _PARALLEL: Final = 8
 _LEAVES: Final = 1024
 _PATIENCE: Final = 5.0
@@ -88,9 +88,9 @@ class CatchingUp:
         """Wait a moment if an old database would answer this call wrongly. Raises :class:`UnavailableError` if it still
         would."""
         name = method.removeprefix("/keyquorum.v1.")
-        if not name.startswith((*_STORED, *_OF_KEYS)) or self._is_current():
+        if not name.startswith((*_STORED, *_ALSO_AT_CUSTODIANS)) or self._is_current():
             return
-        # Keys are also learned from custodians, so they do not wait for a store that is away.
+        # Custodians have keys and changes too, so these do not wait for a store that is away.
         can_do_without = not name.startswith(_STORED)
         if not (can_do_without and self._trouble):
             await set_within(self._caught_up, _PATIENCE)
