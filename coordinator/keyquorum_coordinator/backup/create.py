@@ -44,6 +44,7 @@ def create_backup(config: CoordinatorConfig, out: Path, passphrase: str, now: in
         raise StateError(Reason.EXISTS, f"{out} exists already", next_step="Give each backup a name of its own.")
     about = About(config.cluster, config.name, now, load_log_key(config.path(config.log_key)).origin)
     folder.copy_key(config)
+    folder.count_backup(config)
     # A tile is written before its leaves leave the database, so the tiles come last.
     entries = chain[Entry]([about], folder.files_of(config), databases.entries_of(config), _tiles(config))
     with atomic_file(out, move="link") as sink:

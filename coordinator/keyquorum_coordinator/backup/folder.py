@@ -12,7 +12,7 @@ import io
 import os
 import secrets
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
@@ -22,15 +22,16 @@ from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES
-from keyquorum_runtime.disk.atomic import write_new
+from keyquorum_runtime.disk.atomic import replace_file, write_new
 from keyquorum_runtime.disk.file_stamps import Stamp, stamp_of
 from keyquorum_runtime.disk.files import local_folder, read_bytes
 from keyquorum_runtime.joining.memory import MEMORY
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["COPY_KEY", "copy_key", "files_of", "keep_copy", "read_copy", "write_copy"]
+__all__ = ["COPY_KEY", "copy_key", "count_backup", "files_of", "keep_copy", "number_of", "read_copy", "write_copy"]
 
 COPY_KEY: Final = "backup-key"
+_NUMBER: Final = "backup-number"
 _MAX_COPY: Final = 256 << 20
 _EVERY_SECONDS: Final = 5.0
 _LEFT_OUT: Final = (".db", ".db-wal", ".db-shm", ".db-journal", ".lock", ".log", ".out", ".checkpoint")
@@ -42,6 +43,19 @@ def copy_key(config: CoordinatorConfig) -> bytes:
     with suppress(StateError):
         write_new(config.path(COPY_KEY), secrets.token_bytes(KEY_BYTES))
     return read_bytes(config.path(COPY_KEY), "the key of the folder's copy", KEY_BYTES)
+
+
+def count_backup(config: CoordinatorConfig) -> None:
+    """Call this before a backup reads the folder. Raises ``STORAGE``."""
+    file = config.path(_NUMBER)
+    before = number_of({_NUMBER: file.read_bytes()} if file.exists() else {})
+    replace_file(file, b"%d\n" % (before + 1))
+
+
+def number_of(files: Mapping[str, bytes]) -> int:
+    """How many backups were begun before these files were read. It orders them, because a clock can be wrong."""
+    text = files.get(_NUMBER, b"").strip()
+    return int(text) if text.isdigit() else 0
 
 
 def files_of(config: CoordinatorConfig) -> Iterator[FileEntry]:

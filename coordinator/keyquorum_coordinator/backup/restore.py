@@ -21,7 +21,7 @@ from obstore.exceptions import BaseError
 from keyquorum_coordinator.backup import databases
 from keyquorum_coordinator.backup.create import note_backup
 from keyquorum_coordinator.backup.file import About, DatabaseEntry, Entry, FileEntry, RowEntry, open_key, read_entries
-from keyquorum_coordinator.backup.folder import COPY_KEY, read_copy
+from keyquorum_coordinator.backup.folder import COPY_KEY, number_of, read_copy
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, parse_config
 from keyquorum_coordinator.ledger.restoring.newest_file import note_restore
 from keyquorum_coordinator.ledger.setup import open_log, recreate_ledger
@@ -129,9 +129,10 @@ def _newest_files(directory: Path, about: About, files: _Files, places: Places, 
             next_step="Say with --store where the store is now. If it is lost, add --anyway: the status then names "
             "the data that is missing.",
         )
-    if copy is None or copy[0].made_at < about.made_at:
+    copied = {each.path: each.content for each in copy[1]} if copy else {}
+    if copy is None or number_of(copied) < number_of(files):
         return about.made_at, files
-    return copy[0].made_at, {each.path: each.content for each in copy[1]}
+    return copy[0].made_at, copied
 
 
 def _moved(text: bytes, directory: Path, places: Places) -> bytes:

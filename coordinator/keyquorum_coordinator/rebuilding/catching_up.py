@@ -82,7 +82,8 @@ class CatchingUp:
 
     async def note_position(self) -> None:
         """Call this before the ledger is followed."""
-        self._first_leaf = await self._database.read(partial(_position, authority.POSITION))
+        if self._records.cluster_id:  # otherwise the ledger has no changes
+            self._first_leaf = await self._database.read(partial(_position, authority.POSITION))
 
     async def admit(self, method: str) -> None:
         """Wait a moment if an old database would answer this call wrongly. Raises :class:`UnavailableError` if it still
@@ -118,16 +119,19 @@ class CatchingUp:
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
-        is_due = False
+        is_news = False
+        look_at = 0.0
         while True:
             self._waking.clear()
             try:
-                is_due |= not self._records.is_current
-                await self._catch_up(is_news=is_due)
-                if is_due:
+                is_news |= not self._records.is_current
+                if is_news or time.monotonic() >= look_at:
+                    await self._catch_up(is_news=is_news)
+                    look_at = time.monotonic() + _LOOK_SECONDS
+                if is_news:
                     await self._complete_store()
+                is_news = False
                 await self._compare_with_ledger()
-                is_due = False
             except KeyquorumError as error:
                 trouble = f"{error.message}: {error.actual}" if error.actual else error.message
                 if trouble != self._trouble:

@@ -24,6 +24,7 @@ from keyquorum_coordinator.storage.index_tables import RecordRow
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_coordinator.storage.things import KINDS, Kind, Thing, rows_of
+from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.blocks.records import Record, RecordName
 from keyquorum_runtime.system.logs import logger
@@ -32,6 +33,7 @@ from keyquorum_runtime.waiting import set_within
 __all__ = ["Records", "newest_number"]
 
 _AT_ONCE: Final = 64
+_REMEMBERED: Final = 4096
 _PARALLEL: Final = 4
 _GATHER_SECONDS: Final = 0.5
 """Records that are saved within this time share the transaction that settles them."""
@@ -59,11 +61,11 @@ class Records:
     def __init__(self, database: Database, objects: ObjectStorage, cluster_id: str) -> None:
         self._database = database
         self._objects = objects
-        self._cluster_id = cluster_id
+        self.cluster_id = cluster_id
         self.caught_up: str | None = None
         """The value of :attr:`Database.server` for which the database has all that the store has."""
-        self._written = set[RecordName]()
-        """The records that the store has, and that are not settled yet."""
+        self._written = Cache[RecordName, None](_REMEMBERED)
+        """Records that the store has, and that may not be settled yet. A forgotten one is written again."""
         self._locks: WeakValueDictionary[Thing, asyncio.Lock] = WeakValueDictionary()
         self._waking = asyncio.Event()
 
@@ -106,7 +108,6 @@ class Records:
         if earlier := await self._database.read(partial(_earlier, saved)):
             await stored(self._objects.delete, [each.path for each in earlier])
         await self._database.write(partial(_settle, saved, earlier))
-        self._written.difference_update(saved, earlier)
         return len(things) == _AT_ONCE
 
     async def _save(self, thing: Thing, *, is_asked: bool = False) -> RecordName | None:
@@ -115,7 +116,7 @@ class Records:
             name, record = await self._database.write(partial(self._take, thing, is_asked))
             if name is not None and record is not None:
                 await stored(lambda: self._objects.put(name.path, record.encode()))
-                self._written.add(name)
+                self._written[name] = None
             return name
 
     def _take(self, thing: Thing, is_asked: bool, session: Session) -> tuple[RecordName | None, Record | None]:
@@ -132,14 +133,15 @@ class Records:
         if not versions:
             return None, None
         name = RecordName(versions[-1][0], thing.kind.name, thing.id)
-        return name, Record(self._cluster_id, rows_of(session, thing)) if self._lacks(thing, versions) else None
+        return name, Record(self.cluster_id, rows_of(session, thing)) if self._lacks(thing, versions) else None
 
     def _lacks(self, thing: Thing, versions: Sequence[tuple[int, bool]]) -> bool:
         """Whether the store may lack the thing's present state."""
         if not versions:
             return False
+        has_changed = versions[0][0] == 0
         number, is_settled = versions[-1]
-        return not versions[0][0] or not (is_settled or (number, thing.kind.name, thing.id) in self._written)
+        return has_changed or not (is_settled or RecordName(number, thing.kind.name, thing.id) in self._written)
 
 
 def _versions(thing: Thing, database: Statements) -> Sequence[tuple[int, bool]]:

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import io
+from contextlib import closing
 from functools import partial
 from types import SimpleNamespace
 
@@ -14,10 +15,13 @@ from keyquorum_coordinator.backup.create import create_backup, last_backup
 from keyquorum_coordinator.backup.file import MAGIC, parse_entry
 from keyquorum_coordinator.backup.restore import Places, restore_backup
 from keyquorum_coordinator.config import load_config
+from keyquorum_coordinator.ledger.setup import open_log
+from keyquorum_coordinator.ledger.signing_key import encode_log_key
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.objects import open_objects
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.waiting import end_tasks
 from tests.support.restores.ledger import eventually
@@ -118,14 +122,20 @@ def test_another_coordinators_folder_stays_as_it_is(saved, committee):
     assert {file: file.read_bytes() for file in saved.new.glob("*.*")} == before
 
 
-@pytest.mark.parametrize(("made_at", "roster"), [(2000, b"later"), (999, None)], ids=["newer", "older"])
-def test_the_newer_of_the_backups_folder_and_the_stores_copy_counts(saved, made_at, roster):
-    file = saved.config.path("roster.json")
-    in_backup = file.read_bytes()
-    file.write_bytes(b"later")
-    folder.write_copy(saved.config, folder_store(saved), made_at)
+def test_the_newer_of_the_backups_folder_and_the_stores_copy_counts_whatever_the_clock_says(saved, tmp_path):
+    roster = saved.config.path("roster.json")
+    (copy,) = saved.config.path("artifacts").glob("folders/*")
+    oldest_copy = copy.read_bytes()
+    roster.write_bytes(b"later")
+    folder.write_copy(saved.config, folder_store(saved), 1)
     restore(saved)
-    assert (saved.new / "roster.json").read_bytes() == (roster or in_backup)
+    assert (saved.new / "roster.json").read_bytes() == b"later"
+
+    create_backup(saved.config, tmp_path / "second", PASSPHRASE, 1)
+    copy.write_bytes(oldest_copy)
+    saved.new = tmp_path / "third"
+    restore(saved, (tmp_path / "second").read_bytes())
+    assert (saved.new / "roster.json").read_bytes() == b"later"
 
 
 def folder_store(saved):
@@ -191,3 +201,12 @@ def test_no_entry_leaves_the_folder(path):
     assert parse_entry(line % b"a/x").path == "a/x"
     with pytest.raises(KeyquorumError):
         parse_entry(line % path.encode())
+
+
+def test_a_ledger_that_was_continued_since_gets_databases_of_its_own(saved):
+    later = LogSigner.generate("demo/ledger-2")
+    saved.config.path(saved.config.log_key).write_bytes(encode_log_key(later))
+    folder.write_copy(saved.config, folder_store(saved), 2000)
+    restore(saved)
+    with closing(open_log(load_config(saved.new), unconfirmed=True)) as log:
+        assert (log.keys, log.size) == (later.keys, 0)

@@ -1,17 +1,24 @@
 """Acknowledged jobs outlast the coordinator's database, whatever the store is made to say."""
 
 import shutil
+from contextlib import closing
+from dataclasses import replace
+from itertools import takewhile
 from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import delete
 
+from keyquorum_coordinator.backup import databases
+from keyquorum_coordinator.backup.file import RowEntry
 from keyquorum_coordinator.storage.index_tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.outside.postgres import Wire, postgres
+from tests.support.restores.ledger import eventually
 from tests.support.restores.tables import RESULT, database_of, finish, lost, records, renumber, rewrite, start_with
-from tests.support.scenes.coordinator import Worker, claim, refusal, run_job
+from tests.support.scenes.coordinator import Running, Worker, claim, make_folder, refusal, run_job
 
 
 def alice_of(running):
@@ -178,3 +185,32 @@ async def test_jobs_wait_while_the_store_cannot_be_compared(running, owner, alic
         )
     await running.server.catching_up.wait()
     assert await states(running) == {job: "ready"}
+
+
+@pytest.mark.slow
+async def test_a_replica_that_takes_over_loses_nothing(committee, owner, server, tmp_path):
+    with postgres() as second, closing(Wire(server)) as wire:
+        primary = server.database()
+        with second.connect() as connection:
+            connection.execute(f"CREATE DATABASE {primary.rpartition('/')[2]}")
+        config = replace(make_folder(tmp_path / "coordinator", committee), database=wire.url(primary))
+        running = await Running.again(config, committee)
+        try:
+            alice, worker = alice_of(running), running.caller("worker", "w1")
+            cancelled, done = await run_job(owner, alice), await run_job(owner, alice)
+            entries = list(databases.entries_of(config))
+            rows = takewhile(lambda each: isinstance(each, RowEntry), entries[1:])
+            databases.fill(
+                replace(config, database=primary.replace(str(server.port), str(second.port))), entries[0], rows
+            )
+            await alice.jobs.Cancel(pb.CancelJobRequest(job_id=cancelled, why="no"))
+            await finish(worker, done)
+            later = await run_job(owner, alice)
+
+            first = running.server.database.server
+            wire.fail_over(server, second)
+            await eventually(lambda: running.server.database.server != first)
+            assert await states(running) == {cancelled: "cancelled", done: "completed", later: "ready"}
+            assert await alice.download(done, "result") == RESULT
+        finally:
+            await running.stop()

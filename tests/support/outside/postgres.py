@@ -121,6 +121,14 @@ class Wire:
     def url(self, url: str) -> str:
         return url.replace(f":{self._server}/", f":{self.port}/")
 
+    def fail_over(self, primary: Postgres, replica: Postgres) -> None:
+        """Ends all sessions, and leads new ones to the replica."""
+        self._server = replica.port
+        with primary.connect() as connection:
+            connection.execute(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'keyquorum%'"
+            )
+
     def _serve(self) -> None:
         with contextlib.suppress(OSError):
             while True:
