@@ -22,6 +22,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import CEREMONY, COORDINATORS_POLICY, MEMBERS, Document
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
+from keyquorum_runtime.joining.differences import names_keys_of
 from keyquorum_runtime.joining.install import content_of, install_roster, replaces
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
@@ -77,13 +78,19 @@ class _Delivery:
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, lambda: None)  # serving reads the files anyway
         while not stop.is_set():
             self._install_roster()
-            if self._board.register.roster is not None:
+            if self._board.register.roster is not None and not self._awaits_admission():
                 with self._reported("start"):
                     self._served = load_trust(self._config, int(time.time())).roster.version
                     return True
             notify_ready("waiting for a valid roster; only the board is open")
             await self._step()
         return False
+
+    def _awaits_admission(self) -> bool:
+        """Whether this is a successor that has only the rosters of the lost coordinator."""
+        own = self._board.memory.request
+        rosters = self._board.register.history()
+        return self._board.is_successor and not any(names_keys_of(roster, own) for roster in rosters)
 
     async def until_next_roster(self, server: CoordinatorServer) -> None:
         done: set[bytes] = set()

@@ -174,6 +174,7 @@ class Authority:
             async with asyncio.timeout(_PATIENCE):
                 if sure:  # a new log begins with the changes of the old one
                     await self._changes.rosters_entered.wait()
+                    size = self._sequencer.latest.checkpoint.size
                 while self._is_behind(size):
                     if not await asyncio.shield(self._follower()):
                         if not sure:

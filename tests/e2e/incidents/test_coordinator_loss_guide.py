@@ -1,5 +1,6 @@
 """docs/guides/incidents/coordinator-loss.md, on a cluster that was set up with a link."""
 
+import re
 import tomllib
 
 import pytest
@@ -8,6 +9,7 @@ from tests.support.boards.linked import COORDINATOR, CUSTODIANS, LINK, WORDS, WO
 from tests.support.boards.new_coordinator import (
     SUCCESSOR,
     Replacement,
+    check_data_set,
     check_secret,
     encrypt_secret,
     push_data_set,
@@ -23,7 +25,7 @@ def test_one_command_for_each_member_brings_everything_back(linked):
     encrypt_secret(linked)
     push_data_set(linked)
     linked.serve(WORKER)
-    run_job(linked, "before")
+    earlier_job = run_job(linked, "before")
     linked.stop(WORKER)
     replacement = Replacement(linked)
     replacement.complete()
@@ -35,7 +37,11 @@ def test_one_command_for_each_member_brings_everything_back(linked):
     run_job(linked, "after")
     assert "The signed documents match" in linked.run("olga", "keyquorum cluster plan")
     assert not any(linked.approve_all(name) for name in CUSTODIANS)
-    linked.run("alice", guide("data list"))
+    linked.until("alice", guide("data list"), "cohort")
+    check_data_set(linked)
+    assert re.search(
+        r"release in the ledger +yes", linked.run("alice", f"keyquorum job result {earlier_job} --out again")
+    )
     assert not guide.unused()
 
 

@@ -26,6 +26,12 @@ def push_data_set(linked):
     linked.run("alice", "keyquorum data push cohort.kqs")
 
 
+def check_data_set(linked):
+    linked.until("alice", "keyquorum data pull cohort copy.kqs")
+    linked.run("alice", "keyquorum data decrypt copy.kqs copy.csv")
+    assert (linked.home("alice") / "copy.csv").read_text() == "id\n4711\n"
+
+
 def run_job(linked, name):
     """Returns the job's id. The worker must be running."""
     write_job(linked.home("alice") / name)
@@ -37,19 +43,18 @@ def run_job(linked, name):
 class Replacement:
     """The steps of the guide. The new coordinator has other ports, and of the old one only its store."""
 
-    def __init__(self, linked, old=COORDINATOR, new=SUCCESSOR, port=7543):
+    def __init__(self, linked, old=COORDINATOR, new=SUCCESSOR, port=7543, store="", options=""):
         self.linked = linked
         self.name = new
         if old in linked.servers:
             linked.stop(old)
-        store = linked.root / "store"
-        if old == COORDINATOR:
-            shutil.copytree(linked.folder(old) / "artifacts", store / "artifacts")
+        if old == COORDINATOR and not store:
+            shutil.copytree(linked.folder(old) / "artifacts", linked.root / "store/artifacts")
         shutil.rmtree(linked.folder(old))
-        self.guide = Guide("incidents/coordinator-loss.md", STORE=f"file://{store}")
+        self.guide = Guide("incidents/coordinator-loss.md", STORE=store or f"file://{linked.root}/store")
         start = self.guide("start --replace", ADDRESS=f"{linked.host}:{port}")
         ports = f"--board-listen {linked.host}:{port + 1} --ledger-listen {linked.host}:{port + 2}"
-        self.server = linked.servers[new] = linked.start(new, f"{start} {ports}")
+        self.server = linked.servers[new] = linked.start(new, f"{start} {ports} {options}")
         self.guide.values["LINK"] = self.server.hear(LINK)
         self.words = self.server.hear(WORDS)
 

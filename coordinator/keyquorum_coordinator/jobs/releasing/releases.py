@@ -29,7 +29,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
-from keyquorum_coordinator.ledger.outbox import request_id
+from keyquorum_coordinator.ledger.outbox import release_id, request_id
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database
@@ -42,7 +42,7 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.telemetry import worker_digest
-from keyquorum_core.leaves.types import JobSubmitted
+from keyquorum_core.leaves.types import Continuation, JobSubmitted, parse_leaf
 from keyquorum_core.ledger.tlog_proof import TlogProof, encode_proof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
@@ -277,17 +277,33 @@ class Releases:
     async def proof(self, record: ReleaseRecord) -> bytes:
         """The release's inclusion proof (C2SP tlog-proof) in the newest checkpoint that a quorum of witnesses cosigned.
         If that checkpoint is older than the leaf, this asks for a newer one, and is empty unless it comes soon."""
+        index = await self._place_of(record)
         vouched = self._sequencer.witnessed
-        if vouched is None or vouched.checkpoint.size <= record.leaf_index:
+        if vouched is None or vouched.checkpoint.size <= index:
             await self._sequencer.published()  # the coordinator that made the release may have had it cosigned
             vouched = self._sequencer.witnessed
-        if vouched is None or vouched.checkpoint.size <= record.leaf_index:
-            await self._witnesses.cosigned(record.leaf_index + 1)
+        if vouched is None or vouched.checkpoint.size <= index:
+            await self._witnesses.cosigned(index + 1)
             vouched = self._sequencer.witnessed
-        if vouched is None or vouched.checkpoint.size <= record.leaf_index:
+        if vouched is None or vouched.checkpoint.size <= index:
             return b""
-        path = await self._sequencer.inclusion(record.leaf_index, vouched.checkpoint.size)
-        return TlogProof(record.leaf_index, path, vouched.encode()).encode()
+        path = await self._sequencer.inclusion(index, vouched.checkpoint.size)
+        return TlogProof(index, path, vouched.encode()).encode()
+
+    async def _place_of(self, record: ReleaseRecord) -> int:
+        """A record from the store can name its place in a log that was lost since."""
+        index = record.leaf_index
+        is_in_reach = index < self._sequencer.latest.checkpoint.size
+        if is_in_reach and await self._sequencer.leaves(index, index + 1) == [record.leaf]:
+            return index
+        name = release_id(record.leaf)
+        if (found := await self._sequencer.find(name)) is not None:
+            return found[0]
+        (first,) = await self._sequencer.leaves(0, 1)
+        # Custodians keep only the newest leaves. The store must not get any other type of leaf into the ledger.
+        if Continuation.recognise(first) is None or not isinstance(parse_leaf(record.leaf), Leaf):
+            return index
+        return (await self._sequencer.append(record.leaf, name)).index
 
     async def settled(self) -> None:
         """Wait until all records are written."""
