@@ -130,6 +130,7 @@ def _epochs(history):
 @step("losses", 0.15)
 def lose(history, custodian):
     heal(history)  # another one may have missed an epoch
+    history.model.doubt_loss()
     _destroy(history, [custodian])
 
 

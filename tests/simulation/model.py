@@ -100,6 +100,7 @@ class Model:
         self.transfers = {}
         """For a previous owner: its successor, and whether that has taken over."""
         self.permitted = {"research": YES, "payroll": YES}
+        self._before_loss = (), (), ()
 
     def all(self, kind):
         return [thing for thing in self.things.values() if isinstance(thing, kind)]
@@ -109,12 +110,22 @@ class Model:
 
     def lose_history(self):
         """Their revocations could be lost, so all earlier rights of others end."""
-        for grant in self.all(Grant):
-            grant.holds = NO
-        for service in self.all(Service):
-            service.is_revoked = YES
-        for team in self.teams.values():
-            team.update(dict.fromkeys(team, NO))
+        members = [(team, member) for team in self.teams.values() for member in team]
+        self._before_loss = self.all(Grant), self.all(Service), members
+        self._set_earlier_rights(lambda holds: NO)
+
+    def doubt_loss(self):
+        """A custodian that comes later, or from an earlier backup, does not know that history was lost."""
+        self._set_earlier_rights(lambda holds: max(holds, MAYBE))
+
+    def _set_earlier_rights(self, change):
+        grants, services, members = self._before_loss
+        for grant in grants:
+            grant.holds = change(grant.holds)
+        for service in services:
+            service.is_revoked = -change(-service.is_revoked)
+        for team, member in members:
+            team[member] = change(team[member])
 
     def stands(self, person):
         """Whether the person's identity is neither revoked nor retired."""
