@@ -104,8 +104,8 @@ from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.index.records import Records
 from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
-from keyquorum_coordinator.storage.records import Records
 from keyquorum_coordinator.storage.rosters import previous_roster
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError

@@ -10,8 +10,8 @@ from keyquorum.jobs.folders.attachments import packages
 from keyquorum.jobs.folders.attachments.pins import parse_pins
 from keyquorum.jobs.packed.sections import framed, read_sections
 from keyquorum_coordinator.backup.file import parse_entry
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.block_listener import read_head
+from keyquorum_coordinator.storage.index import things
 from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader

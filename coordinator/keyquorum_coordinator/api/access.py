@@ -52,9 +52,9 @@ from keyquorum_coordinator.keys.epochs import is_retired
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
-from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.records import Records
 from keyquorum_coordinator.storage.plain import Statements, within
-from keyquorum_coordinator.storage.records import Records
 from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
 from keyquorum_core.datasets import deletion
 from keyquorum_core.datasets.review import is_held

@@ -15,7 +15,7 @@ from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
-from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.index import things
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, check, within
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError

@@ -19,9 +19,9 @@ from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.legacy.header_copies import delete_header_copies
-from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.records import Records
 from keyquorum_coordinator.storage.objects import ObjectStorage
-from keyquorum_coordinator.storage.records import Records
 from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader

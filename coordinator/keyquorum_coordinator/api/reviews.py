@@ -19,12 +19,12 @@ from keyquorum_coordinator.api.messages import outcome_message
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.stored.held import decisions_for, lock_of
 from keyquorum_coordinator.jobs.stored.states import FINAL
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import JobRow
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.things import Kind
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_coordinator.storage.review_tables import HeldRow, MailboxRow, RequestRow
-from keyquorum_coordinator.storage.things import Kind
 from keyquorum_core.datasets.request import PART_BYTES, REQUEST_SECONDS, GrantRequest, Mailbox
 from keyquorum_core.datasets.review import Decision
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError

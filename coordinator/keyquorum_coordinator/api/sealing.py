@@ -8,7 +8,7 @@ from keyquorum_coordinator.api.access import JobRequests
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
-from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.index import things
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check, within
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_protos.v1 import sealing_pb2 as pb

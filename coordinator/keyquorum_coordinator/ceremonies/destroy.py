@@ -14,9 +14,9 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import CeremonyProgress, Driver, is_refusal, parse
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import NoticeRow
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
+from keyquorum_coordinator.storage.index import things
 from keyquorum_core.ceremony.destroy import (
     CONSENT_TYPE,
     DESTRUCTION_RECEIPT_TYPE,

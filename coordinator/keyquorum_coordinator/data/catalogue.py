@@ -8,9 +8,9 @@ from sqlalchemy import ColumnElement, func, select, true, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import kept_headers
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import KeyRow
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX

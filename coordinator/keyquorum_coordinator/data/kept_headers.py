@@ -12,9 +12,9 @@ from typing import Final
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import CeremonyRow, Database, JobRow, KeyRow
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.datasets.header import DataSetHeader

@@ -10,8 +10,8 @@ from sqlalchemy import ColumnElement, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs import services
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.changes.owners import (

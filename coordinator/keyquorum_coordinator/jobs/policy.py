@@ -22,8 +22,8 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import BulletinRow, Database
+from keyquorum_coordinator.storage.index import things
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import (

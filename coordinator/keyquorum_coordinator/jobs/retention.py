@@ -24,8 +24,8 @@ from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.stored.uncommitted import ABANDONED_SECONDS, idle_since
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import ArtifactRow, JobRow
+from keyquorum_coordinator.storage.index import things
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS

@@ -13,7 +13,7 @@ from keyquorum_coordinator.jobs.stored.moves import check_quarantine
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
-from keyquorum_coordinator.storage import things
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, check

@@ -21,8 +21,8 @@ from keyquorum_coordinator.jobs.releasing.releases import Releases
 from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_coordinator.ledger.outbox import enter, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import Database, TelemetryRow
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_coordinator.storage.rows import add_row, copies

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from sqlalchemy import select
 
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import Database, KeyRow
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.plain import Statements, look_up
 from keyquorum_core.ceremony.make import EpochCertificate
 

@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index_tables import PositionRow, TopicRow, ValidChangeRow
+from keyquorum_coordinator.storage.index.tables import PositionRow, TopicRow, ValidChangeRow
 from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.delegations import Delegations

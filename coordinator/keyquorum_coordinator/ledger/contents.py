@@ -18,11 +18,11 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.records import Records
 from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.records import Records
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH

@@ -15,7 +15,7 @@ from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.heirs import Heirs
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index_tables import TopicRow
+from keyquorum_coordinator.storage.index.tables import TopicRow
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.delegations import Delegations, sealer
 from keyquorum_core.changes.topics import Topic

@@ -1,6 +1,7 @@
-"""What the coordinator needs only for releases 0.1 and 0.2.
+"""What the coordinator needs only for releases 0.1 to 0.3.
 
 - ``revocation_relay``: gives the operators' revocations to each custodian
 - ``grant_revocations``: collects receipts for an owner's revocation
+- ``header_copies``: enters the copies of rewrapped headers that release 0.3 has left in the store
 - ``moved``: where the modules and names of release 0.2 are now
 """

@@ -13,12 +13,12 @@ from typing import Final
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import catalogue
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.records import newest_number
+from keyquorum_coordinator.storage.index.things import Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_coordinator.storage.records import newest_number
-from keyquorum_coordinator.storage.things import Thing
 from keyquorum_core.datasets.header import MAX_HEADER, DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, UnavailableError

@@ -19,12 +19,12 @@ from keyquorum_coordinator.rebuilding import losses
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
 from keyquorum_coordinator.rebuilding.merging import merge
 from keyquorum_coordinator.rebuilding.unrecorded import is_store_old, note_unrecorded
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index_tables import LossRow, PositionRow, RecordRow
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.records import Records, newest_number
+from keyquorum_coordinator.storage.index.tables import LossRow, PositionRow, RecordRow
+from keyquorum_coordinator.storage.index.things import Kind, Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_coordinator.storage.records import Records, newest_number
-from keyquorum_coordinator.storage.things import Kind, Thing
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordName, folder_of
 from keyquorum_runtime.system.logs import logger

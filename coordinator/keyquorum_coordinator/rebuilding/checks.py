@@ -19,11 +19,11 @@ from keyquorum_coordinator.jobs.stored.artifacts import KINDS as ARTIFACT_KINDS
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.keys.epochs import EPOCH_STATES
 from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.errors import load_error
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.things import Tables, Thing
 from keyquorum_coordinator.storage.rosters import older_rosters
-from keyquorum_coordinator.storage.things import Tables, Thing
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.changes.epochs import ERASED, epoch_topic

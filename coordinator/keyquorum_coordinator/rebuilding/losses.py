@@ -9,14 +9,14 @@ from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.authority import TopicTable
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.data_tables import DataSetRow
-from keyquorum_coordinator.storage.index_tables import LossRow, TopicRow
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.records import newest_number
+from keyquorum_coordinator.storage.index.tables import LossRow, TopicRow
+from keyquorum_coordinator.storage.index.things import Thing
 from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.records import newest_number
 from keyquorum_coordinator.storage.service_tables import ServiceRow
-from keyquorum_coordinator.storage.things import Thing
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended
 from keyquorum_core.leaves.types import Change, Result, ResultOfRanks
 

@@ -21,17 +21,17 @@ from keyquorum_coordinator.keys.epochs import EPOCH_STATES, retire_earlier
 from keyquorum_coordinator.ledger.authority import TopicTable
 from keyquorum_coordinator.ledger.contents import any_row
 from keyquorum_coordinator.ledger.outbox import enter
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import BulletinRow, JobRow, KeyRow, RosterRow
 from keyquorum_coordinator.storage.errors import load_error
-from keyquorum_coordinator.storage.index_tables import LossRow, RecordRow
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.records import newest_number
+from keyquorum_coordinator.storage.index.tables import LossRow, RecordRow
+from keyquorum_coordinator.storage.index.things import Tables, Thing
 from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.records import newest_number
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceRow
-from keyquorum_coordinator.storage.things import Tables, Thing
 from keyquorum_core.errors import MalformedError, Reason
 
 __all__ = ["merge"]

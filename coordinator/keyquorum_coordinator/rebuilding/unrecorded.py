@@ -14,12 +14,12 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.rebuilding import losses
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import ArtifactRow, Database, JobRow
-from keyquorum_coordinator.storage.index_tables import LossRow, RecordRow
+from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index.tables import LossRow, RecordRow
+from keyquorum_coordinator.storage.index.things import Kind, Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_coordinator.storage.things import Kind, Thing
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_runtime.blocks.records import RecordName
 from keyquorum_runtime.system.logs import logger

@@ -18,7 +18,5 @@
 - ``rank_tables``: the ranks of jobs on several machines
 - ``review_tables``: requests for grants, and held results
 - ``change_table``: the contents of the ledger's changes
-- ``index_tables``: how far the database has followed the ledger and the store
-- ``things``: what outlasts the database, and the rows of each such thing
-- ``records``: writes these rows to the object store
+- ``index``: how the database follows the ledger and the store
 """

@@ -5,8 +5,8 @@ from __future__ import annotations
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import Database, RosterRow
+from keyquorum_coordinator.storage.index import things
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import earlier_rosters
 

@@ -9,13 +9,13 @@ from keyquorum_coordinator.storage import (  # noqa: F401 - they fill Base
     collateral_table,
     data_tables,
     evidence_tables,
-    index_tables,
     rank_tables,
     review_tables,
     sealing_tables,
     service_tables,
 )
 from keyquorum_coordinator.storage.database import Base
+from keyquorum_coordinator.storage.index import tables  # noqa: F401 - it fills Base
 
 __all__ = ["TABLES"]
 

@@ -1,6 +1,7 @@
 """Moves bulk bytes as blocks (docs/spec/data-store.md).
 
 - ``layout``: the names, sizes and digests of its blocks
+- ``records``: the objects from which a coordinator rebuilds its tables
 - ``signed_urls``: reads and writes an object over HTTP
 - ``read_urls``: asks for the URLs of many blocks in one call
 - ``buffers``: memory for blocks that is used again

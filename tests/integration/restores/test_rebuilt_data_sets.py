@@ -12,7 +12,7 @@ from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.data_tables import DataSetRow
-from keyquorum_coordinator.storage.index_tables import RecordRow
+from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import Sealed, sign_header

@@ -11,7 +11,7 @@ from sqlalchemy import delete
 
 from keyquorum_coordinator.backup import databases
 from keyquorum_coordinator.backup.file import RowEntry
-from keyquorum_coordinator.storage.index_tables import RecordRow
+from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb

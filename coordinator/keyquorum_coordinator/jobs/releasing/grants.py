@@ -12,9 +12,9 @@ from sqlalchemy import func, or_, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import catalogue, kept_headers
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant, needs_grant, no_grant, require_usable

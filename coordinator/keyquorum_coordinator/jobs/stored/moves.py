@@ -24,9 +24,9 @@ from keyquorum_coordinator.jobs.stored.states import (
     is_legal,
 )
 from keyquorum_coordinator.ledger.outbox import enter
-from keyquorum_coordinator.storage import things
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_coordinator.storage.rows import add_row, by_key, copies

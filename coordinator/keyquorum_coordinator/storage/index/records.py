@@ -20,10 +20,10 @@ from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index_tables import RecordRow
+from keyquorum_coordinator.storage.index.tables import RecordRow
+from keyquorum_coordinator.storage.index.things import KINDS, Kind, Thing, rows_of
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_coordinator.storage.plain import Statements, within
-from keyquorum_coordinator.storage.things import KINDS, Kind, Thing, rows_of
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.blocks.records import Record, RecordName
