@@ -295,8 +295,10 @@ def lose_the_hsm(site, _):
     site.change_roster("--card", folder / "card.json")
     restart_services(site)
     site.settle()
+    admins = list(site.cluster.custodians)
     for key in (ARCHIVE, ROLLING):
         for each in (each for each in reversed(epochs(site, key)) if each["state"] != "destroyed"):
             order = "key", "repair", key, "--epoch", each["epoch"], "--custodian", WITH_HSM, "--replace"
-            while_admins_approve(site, [*each["custodians"], *each["absent"]], *order)
+            while_admins_approve(site, admins, *order)
+            admins = []  # one approval covers all epochs
         site.client("key", "rotate", key)

@@ -3,6 +3,7 @@
 import dataclasses
 import io
 import shutil
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,15 +16,19 @@ from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.backup.records import forget_backups
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.copies import FILE, LeafCopies
+from keyquorum_custodian.release.delegates import Delegates
+from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.server.calls.description import Description
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.custodian import PASSPHRASE, THREE, equip
 from tests.support.data_sets import Scene
 from tests.support.restores.custodians import ME, listed, offers, withdrawal
+from tests.support.rights.teams import Team
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, let_ledger_decide
 from tests.support.scenes.transitions import approve, continue_log, next_roster, serving, vouch
@@ -157,6 +162,32 @@ def test_missing_history_ends_earlier_grants_also_after_the_next_restore(scene):
     shutil.rmtree(committee.directory(ME).with_name(f"{ME}.old"))
     restore(committee, back_up(committee, ME))
     assert committee.nodes[ME].changes.lost_before == lost_before > 0
+
+
+@pytest.mark.quick
+def test_missing_history_ends_a_delegation_that_a_later_list_only_repeats(tmp_path):
+    team = Team(tmp_path / "cluster")
+    committee, node = team.committee, team.node
+    delegates = Delegates(ME, node.changes, node.control, node.bulletins, None)
+    signed = SimpleNamespace(owner="hospital", owner_identity=team.hospital.identity.public)
+
+    def asks():
+        return delegates.require(signed, team.alice.delegate, NOTHING, committee.clock.now)
+
+    team.delegate(before := team.person())
+    assert asks() == before
+    committee.clock.now += 10
+    node.changes.lost_before = committee.clock.now
+    refused(Reason.REVOKED, asks)
+    team.delegate(before, team.ci("decrypt"))
+    refused(Reason.REVOKED, asks)
+    team.delegate(again := team.person())
+    assert asks() == again
+    service = SimpleNamespace(name="web", listed=True)
+    earlier = SimpleNamespace(**vars(signed), service=service, issued_at=committee.clock.now - 1)
+    rights = Rights(node.changes, node.gate.revoked_grants)
+    assert "missing history" in refused(Reason.REVOKED, rights.require_service, earlier, bytes(32)).message
+    committee.close()
 
 
 def test_a_silent_survivor_is_awaited_and_its_decided_change_is_never_omitted(scene):
