@@ -99,6 +99,7 @@ from keyquorum_coordinator.ledger.team_ends import TeamEnds
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
+from keyquorum_coordinator.legacy.unrecorded_changes import note_first_start
 from keyquorum_coordinator.metrics import Metrics
 from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
@@ -504,6 +505,7 @@ class CoordinatorServer:
         if self.config.ledger_listen:
             self.ledger_url = await self._reader.start(self.config.ledger_listen, *self.config.ledger_tls)
         await asyncio.to_thread(self.cosignatures.load, int(self._clock()))
+        await self.database.write(partial(note_first_start, self.config.name))
         await self.catching_up.note_position()
         self.fanout.tunnels.arrived = lambda custodian: self.fanout.links[custodian].heard()
         self.fanout.tunnels.start()

@@ -241,6 +241,19 @@ def remove_member(history, owner, other):
     _set_member(history, owner, other, NO, lambda client: client.team_remove(other))
 
 
+@step("teams", 0.7)
+def member_push(history, owner, other, key):
+    """The model does not follow this data set. It gives the store a header that the owner has not signed."""
+    plain = _folder({"plain": "of a member"}) / "plain"
+
+    def work(client):
+        client.encrypt(key.name, plain, plain.with_suffix(".kqs"), classification="research", name=plain.parent.name)
+        return client.data_push(plain.with_suffix(".kqs"))
+
+    if owner != other and history.model.acts_for(other, owner) == YES:
+        history.call(other, work, team=owner)
+
+
 def _set_member(history, owner, member, wanted, function):
     if owner != member:
         team = history.model.teams[owner]

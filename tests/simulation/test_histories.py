@@ -111,6 +111,15 @@ def test_a_backup_of_any_age_and_dropped_tables_lose_nothing(simulate):
     assert "result j2 -> ok -> ok" in audit
 
 
+def test_a_members_data_set_is_rebuilt_while_only_the_store_has_a_later_change(simulate):
+    story = (
+        "2-of-3; add_member alice bob; grant d0 carol g1; member_push alice bob k0; back_up_custodians;"
+        "revoke_grant g1; wait 5; lose_several 3; drop_tables; heal"
+    )
+    told, _, _ = simulate("--story", story).partition("The story has ended")
+    assert set(re.findall(r"-> (\S+)", told)) == {"ok"}, told
+
+
 @pytest.mark.quick
 def test_a_story_keeps_only_the_steps_that_its_failure_needs():
     assert shorten(list(range(40)), lambda steps: {3, 17, 39} <= set(steps)) == [3, 17, 39]

@@ -1,8 +1,9 @@
 """Brings a database that is old or empty up to date with the object store (docs/spec/records.md).
 
 - ``catching_up``: the loop, and the calls that wait for it
+- ``differences``: compares the names in the store with those in the database
 - ``checks``: verifies the signed documents in a record
 - ``merging``: enters a verified record into the database
-- ``unrecorded``: finds the things that the store has no record of
+- ``unrecorded``: finds the things that lack a record or their ciphertext
 - ``losses``: names what could not be rebuilt
 """

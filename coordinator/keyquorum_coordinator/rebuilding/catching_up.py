@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
@@ -17,16 +17,17 @@ from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.legacy.header_copies import adopt_header_copies
 from keyquorum_coordinator.rebuilding import losses
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
+from keyquorum_coordinator.rebuilding.differences import differences
 from keyquorum_coordinator.rebuilding.merging import merge
-from keyquorum_coordinator.rebuilding.unrecorded import is_store_old, note_unrecorded
+from keyquorum_coordinator.rebuilding.unrecorded import check_ciphertext, check_lost_ciphertext, note_unrecorded
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.index.records import Records, newest_number
+from keyquorum_coordinator.storage.index.records import Records
 from keyquorum_coordinator.storage.index.tables import LossRow, PositionRow, RecordRow
 from keyquorum_coordinator.storage.index.things import Kind, Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordName, folder_of
+from keyquorum_runtime.blocks.records import MAX_RECORD, Record, RecordName
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
@@ -34,7 +35,10 @@ __all__ = ["CatchingUp"]
 
 _POSITION: Final = "store"
 _FIRST: Final = things.CHANGE, things.ROSTER, things.DATA_SET
-"""The other kinds are checked against these."""
+_PASSES: Final = _FIRST[:2], _FIRST[2:], [each for each in things.KINDS.values() if each not in _FIRST]
+"""The kinds of each pass are checked against those of the passes before it."""
+_DOUBTED_SECONDS: Final = 30 * 86400
+"""For so long after the store was found old, each start compares all names, because a newer copy may be put back."""
 _STORED: Final = (
     "Jobs/", "Artifacts/", "Workers/", "DataStore/", "Services/", "Reviews/", "DataNotices/ListUses",
     "Sealing/GetJobData", "Sealing/FindData", "Sealing/AddGrant", "Sealing/ListGrants", "Sealing/RevokeGrant",
@@ -75,6 +79,7 @@ class CatchingUp:
         self._on_change = on_change
         self._caught_up = asyncio.Event()
         self._waking = asyncio.Event()
+        self._looking = asyncio.Lock()
         self._merged = 0
         self._trouble = ""
         self._first_leaf: int | None = None
@@ -126,10 +131,8 @@ class CatchingUp:
             try:
                 is_news |= not self._records.is_current
                 if is_news or time.monotonic() >= look_at:
-                    await self._catch_up(is_news=is_news)
+                    await self.look(is_news=is_news)
                     look_at = time.monotonic() + _LOOK_SECONDS
-                if is_news:
-                    await self._complete_store()
                 is_news = False
                 await self._compare_with_ledger()
             except KeyquorumError as error:
@@ -141,6 +144,17 @@ class CatchingUp:
             else:
                 await set_within(self._waking, _LOOK_SECONDS if self._first_leaf is None else _RETRY_SECONDS)
 
+    async def look(self, *, is_news: bool = False) -> None:
+        """Give the database and the store what only the other one has. ``is_news`` after a start or a failover."""
+        async with self._looking:
+            server, before = self._database.server, self._merged
+            reached = await self._database.read(_highest_number)
+            position = await self._first_difference(is_news=is_news)
+            await self._fill_database(position, is_news=is_news)
+            self._open(server, self._merged - before, is_news=is_news)
+            await self._fill_store(position, is_news=is_news)
+            await self._database.write(partial(self._move_on, server, reached if self._merged == before else None))
+
     def _is_current(self) -> bool:
         if self._records.is_current:
             return True
@@ -151,38 +165,58 @@ class CatchingUp:
     def _progress(self) -> str:
         return self._trouble or f"{self._merged} records were read so far"
 
-    async def _catch_up(self, *, is_news: bool) -> None:
-        position = await self._database.read(partial(_position, _POSITION))
-        server = self._database.server
-        reached = await self._database.read(_highest_number)
-        before = self._merged
+    async def _first_difference(self, *, is_news: bool) -> int | None:
+        """The position from which to compare. None if database and store agree."""
+        now = int(self._clock())
+        position = await self._database.read(partial(_store_position, now if is_news else None))
+        found = None
+        async for difference in differences(self._database, self._objects, position):
+            found = position
+            is_old = bool(difference.missing)
+            # Then this is another copy of the store than the database has followed, and any folder can differ.
+            if is_old or (difference.unknown[0].number <= position and await self._has(difference.unknown[0])):
+                await self._database.write(partial(_go_back, now if is_old else None))
+                return 0
+        return found
+
+    async def _has(self, name: RecordName) -> bool:
+        return await stored(self._objects.exists, name.path)
+
+    async def _fill_database(self, position: int | None, *, is_news: bool) -> None:
         unusable = await self._database.read(_unusable) if is_news else []
-        for kinds in (_FIRST, [each for each in things.KINDS.values() if each not in _FIRST]):
+        for kinds in _PASSES:
             await self._take(unusable, kinds)
-            async for names in self._listed(position):
-                await self._take(names, kinds)
+            if position is not None:
+                async for difference in differences(self._database, self._objects, position):
+                    await self._take(difference.unknown, kinds)
         if is_news:
             await adopt_header_copies(self._database, self._objects, self._checks.check_sealer)
-        if not await self._database.write(partial(self._move_on, server, reached if self._merged == before else None)):
+
+    def _open(self, server: str, merged: int, *, is_news: bool) -> None:
+        if self._database.server != server:
             raise UnavailableError(Reason.STORAGE, "another database server has taken over meanwhile")
         self._records.caught_up = server
         self._trouble = ""
         self._caught_up.set()
-        if self._merged > before:
-            _log.warning("rebuild.done", records=self._merged - before)
-        if is_news or self._merged > before:
+        if merged:
+            _log.warning("rebuild.done", records=merged)
+        if is_news or merged:
             self._on_change()
 
-    async def _listed(self, position: int) -> AsyncIterator[list[RecordName]]:
-        """The names after the position, in order, one folder at a time."""
-        folders = [int(each) for each in await stored(self._objects.folders, PREFIX) if each.isdecimal()]
-        for folder in sorted(each for each in folders if each >= folder_of(position + 1)):
-            names = map(RecordName.of, await stored(self._objects.paths, f"{PREFIX}/{folder}"))
-            yield sorted(each for each in names if each is not None and each.number > position)
+    async def _fill_store(self, position: int | None, *, is_news: bool) -> None:
+        now = int(self._clock())
+        if is_news:
+            await check_lost_ciphertext(self._database, self._objects, now)
+            await note_unrecorded(self._database)
+        if position is None:
+            return
+        async for difference in differences(self._database, self._objects, position):
+            missing = [Thing(things.KINDS[each.kind], each.id) for each in difference.missing]
+            await check_ciphertext(self._database, self._objects, missing, now)
+            await self._records.write_again(missing)
 
     async def _take(self, names: Sequence[RecordName], kinds: Collection[Kind]) -> None:
-        wanted = [each for each in names if things.KINDS.get(each.kind) in kinds]
-        unknown = await self._database.read(partial(_unknown, wanted)) if wanted else []
+        unknown = [each for each in names if things.KINDS.get(each.kind) in kinds]
         for first in range(0, len(unknown), _PARALLEL):
             some = unknown[first : first + _PARALLEL]
             contents = await asyncio.gather(*(stored(self._read, each) for each in some))
@@ -211,18 +245,12 @@ class CatchingUp:
         else:
             self._merged += 1
 
-    def _move_on(self, server: str, reached: int | None, session: Session) -> bool:
-        """The database has all records up to ``reached``, by default up to its highest one."""
+    def _move_on(self, server: str, reached: int | None, session: Session) -> None:
+        """Both sides have all records up to ``reached``, by default up to the database's highest one."""
         number = _highest_number(session) if reached is None else reached
-        if self._database.server != server:
-            return False
-        if number > _position(_POSITION, session):
-            session.merge(PositionRow(name=_POSITION, number=number, source="", time=0))
-        return True
-
-    async def _complete_store(self) -> None:
-        is_old = await is_store_old(self._database, self._objects)
-        await note_unrecorded(self._database, self._objects, int(self._clock()), everything=is_old)
+        if self._database.server == server:
+            row = _store_row(session)
+            row.number = max(row.number, number)
 
     async def _compare_with_ledger(self) -> None:
         """Name what the leaves since the database's position promise, and no record has brought back."""
@@ -254,5 +282,22 @@ def _unusable(session: Session) -> list[RecordName]:
     return sorted(RecordName(*each) for each in rows)
 
 
-def _unknown(names: Sequence[RecordName], session: Session) -> list[RecordName]:
-    return [each for each in names if newest_number(session, Thing(things.KINDS[each.kind], each.id)) < each.number]
+def _store_position(start: int | None, session: Session) -> int:
+    """``start`` is the time, if the coordinator has just started."""
+    row = session.get(PositionRow, _POSITION)
+    if row is None or (start is not None and row.time and start < row.time + _DOUBTED_SECONDS):
+        return 0
+    return row.number
+
+
+def _go_back(found_old_at: int | None, session: Session) -> None:
+    """The position is stored, so that a crash does not end the comparison."""
+    row = _store_row(session)
+    row.number = 0
+    row.time = found_old_at or row.time
+
+
+def _store_row(session: Session) -> PositionRow:
+    row = session.get(PositionRow, _POSITION) or PositionRow(name=_POSITION, number=0, source="", time=0)
+    session.add(row)
+    return row

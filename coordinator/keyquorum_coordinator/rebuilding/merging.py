@@ -41,9 +41,13 @@ _Row = dict[str, Any]
 
 def merge(thing: Thing, number: int, tables: Tables, session: Session) -> None:
     """Raises :class:`MalformedError` if the rows contradict each other."""
-    if newest_number(session, thing) >= number:
-        return
     same = {"kind": thing.kind.name, "id": thing.id}
+    if session.get(RecordRow, {**same, "number": number}) is not None:  # another coordinator was faster
+        return
+    is_outranked = newest_number(session, thing) > number
+    if is_outranked and not _is_ahead(session, thing, tables):
+        session.add(RecordRow(**same, number=number, settled=False))  # it is deleted as any earlier record
+        return
     # The earlier records go. A change that has no number yet was never acknowledged.
     session.execute(delete(RecordRow).filter_by(**same, number=0))
     session.execute(update(RecordRow).filter_by(**same).values(settled=False))
@@ -55,8 +59,24 @@ def merge(thing: Thing, number: int, tables: Tables, session: Session) -> None:
         session.flush()
     except IntegrityError:
         raise MalformedError(Reason.MALFORMED, "the rows of the record contradict each other") from None
-    if not is_taken:
+    if is_outranked or not is_taken:
         things.changed(session, thing.kind, thing.id)
+
+
+def _is_ahead(session: Session, thing: Thing, tables: Tables) -> bool:
+    """Whether the record has a result or a rewrap that the database lacks. The coordinator has then run without this
+    copy of the store, and its own later record is the poorer one."""
+    if not tables:
+        return False
+    row: _Row = tables[thing.kind.main.name][0]
+    if thing.kind is things.JOB:
+        job = session.execute(select(JobRow.statement).filter_by(job_id=thing.id)).first()
+        return job is not None and job.statement is None and row["statement"] is not None
+    if thing.kind is things.DATA_SET:
+        same = select(DataSetRow.epoch).filter_by(digest=thing.id, created_at=row["created_at"])
+        epoch = session.scalar(same)
+        return epoch is not None and bool(epoch < row["epoch"])
+    return False
 
 
 def _replace(session: Session, thing: Thing, tables: Tables) -> bool:

@@ -1,7 +1,7 @@
 """The records in a coordinator's object store (docs/spec/records.md).
 
-A record has the rows of one thing, such as a job or a data set. Nothing here is verified: whoever can write to the store
-can write a record, so its reader checks the signed documents in it.
+A record has the rows of one thing, such as a job or a data set. Nothing here is verified: whoever can write to the
+store can write a record, so its reader checks the signed documents in it.
 """
 
 from __future__ import annotations
@@ -16,13 +16,24 @@ from typing import Final, NamedTuple, TypeAlias
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_RECORD", "PREFIX", "Record", "RecordName", "Row", "Value", "decode_row", "encode_row", "folder_of"]
+__all__ = [
+    "MAX_RECORD",
+    "PER_FOLDER",
+    "PREFIX",
+    "Record",
+    "RecordName",
+    "Row",
+    "Value",
+    "decode_row",
+    "encode_row",
+    "folder_of",
+]
 
 PREFIX: Final = "records"
 MAX_RECORD: Final = 256 << 20
 """In bytes. A job's telemetry and live log can have 64 MiB each."""
 _FORMAT: Final = 1
-_PER_FOLDER: Final = 1000
+PER_FOLDER: Final = 1000
 _PATH: Final = re.compile(rf"{PREFIX}/[0-9]+/([1-9][0-9]{{0,14}})\.([a-z-]{{1,16}})\.([0-9A-Za-z_.-]{{1,64}})")
 _LARGEST_INTEGER: Final = 2**63 - 1
 
@@ -53,7 +64,7 @@ class RecordName(NamedTuple):
 
 def folder_of(number: int) -> int:
     """The folder of the record with this number."""
-    return number // _PER_FOLDER
+    return number // PER_FOLDER
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,14 +3,18 @@
 import shutil
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from itertools import takewhile
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import delete
+from sqlalchemy import delete, update
 
 from keyquorum_coordinator.backup import databases
 from keyquorum_coordinator.backup.file import RowEntry
+from keyquorum_coordinator.legacy.unrecorded_changes import note_first_start
+from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.errors import Reason
@@ -158,6 +162,71 @@ async def test_an_empty_store_is_named_and_gets_the_records_again(running, owner
     assert f"the store lacks the ciphertext of job {job}" in await lost(running)
     await settle(running)
     assert records(running, "job", job)
+
+
+async def test_a_store_that_is_replaced_under_a_running_coordinator_is_noticed(running, owner, alice, worker, tmp_path):
+    store = Path(running.config.store_place)
+    deleted = await run_job(owner, alice)
+    await settle(running)
+    shutil.copytree(store, tmp_path / "copy")
+    await alice.jobs.Cancel(pb.CancelJobRequest(job_id=deleted, why="no"))
+    await alice.jobs.Delete(pb.GetJobRequest(job_id=deleted))
+    done = await run_job(owner, alice)
+    await finish(worker, done)
+    await settle(running)
+    await running.server.catching_up.look()
+    shutil.rmtree(store)
+    shutil.move(tmp_path / "copy", store)
+    later = await run_job(owner, alice, b"later")
+    await settle(running)
+
+    assert f"the store lacks the ciphertext of job {done}" in await lost(running)
+    await settle(running)
+    assert len(records(running, "job", deleted)) == 1
+    await start_with(running, None)
+    assert await states(running) == {done: "completed", later: "ready"}
+
+
+@pytest.mark.parametrize("per_folder", [1, 1000])
+async def test_a_newer_store_that_is_put_back_late_brings_all_back(
+    running, owner, alice, worker, tmp_path, monkeypatch, per_folder
+):
+    monkeypatch.setattr("keyquorum_runtime.blocks.records.PER_FOLDER", per_folder)
+    monkeypatch.setattr("keyquorum_coordinator.rebuilding.differences.PER_FOLDER", per_folder)
+    store = Path(running.config.store_place)
+    early, missed = await run_job(owner, alice), await run_job(owner, alice)
+    await finish(worker, early)
+    await settle(running)
+    backup = database_of(running)
+    await finish(worker, missed)
+    later = await run_job(owner, alice, b"later")
+    await settle(running)
+
+    await start_with(running, backup, lambda: shutil.move(store, tmp_path / "true"))
+    assert f"the store lacks the ciphertext of job {early}" in await lost(running)
+    meanwhile = [await run_job(owner, alice_of(running)) for _ in range(3)]
+    await alice_of(running).jobs.Cancel(pb.CancelJobRequest(job_id=missed, why="it seems to wait"))
+    await settle(running)
+    await running.server.catching_up.look()
+
+    put_back = partial(shutil.copytree, tmp_path / "true", store, dirs_exist_ok=True)
+    await start_with(running, database_of(running), put_back)
+    wanted = {early: "completed", missed: "completed"} | dict.fromkeys([later, *meanwhile], "ready")
+    assert (await states(running), await lost(running)) == (wanted, "")
+    assert await alice_of(running).download(missed, "result") == RESULT
+    await settle(running)
+    await start_with(running, None)
+    assert await states(running) == wanted
+
+
+async def test_what_an_earlier_release_changed_in_a_shared_database_gets_a_record(running, owner, alice):
+    job = await run_job(owner, alice)
+    await settle(running)
+    await running.server.database.write(lambda session: session.execute(update(JobRow).values(state="cancelled")))
+    await running.server.database.write(partial(note_first_start, "second"))
+    await settle(running)
+    await start_with(running, None)
+    assert await states(running) == {job: "cancelled"}
 
 
 async def test_the_jobs_of_an_earlier_release_get_records(running, owner, alice, worker):

@@ -13,6 +13,7 @@ from keyquorum_coordinator.ledger.restoring import continuing
 from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.transitions.requests import Requests
 from tests.support.keys.live_cluster import next_roster
@@ -30,6 +31,7 @@ def continue_honestly(committee, *rosters, **changes):
     continue_log(committee, last(committee.ledger), [], entered=False, **changes)
     log, database = committee.ledger, Database(make_engine(f"sqlite:///{committee.folder}/db"))
     ChangeRow.__table__.create(database.engine)
+    RecordRow.__table__.create(database.engine)
 
     async def read(node, request, **_):
         return await LedgerCopiesService.Read(SimpleNamespace(_node=node), request, None)

@@ -9,6 +9,7 @@ from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
+from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -31,6 +32,7 @@ class Scene:
         self.leaves, self.fetched = [], []
         self.database = Database(make_engine(f"sqlite:///{folder}/db"))
         ChangeRow.__table__.create(self.database.engine)
+        RecordRow.__table__.create(self.database.engine)
         link = SimpleNamespace(id="liar", connected=True, ledger_copies=self)
         self.fanout = SimpleNamespace(roster=self.roster, quorum=self.roster.quorum_of(), links={"liar": link})
         self.contents = stored.Contents(self.database, self.fanout, self.clock)

@@ -69,6 +69,6 @@ async def finish(worker, job):
 async def lost(running):
     """What the status names as lost, once the coordinator has compared its ledger."""
     catching_up = running.server.catching_up
-    await catching_up._complete_store()
+    await catching_up.look()
     await catching_up._compare_with_ledger()
     return json.dumps((await catching_up.problems()).get("lost", ""))[1:-1]

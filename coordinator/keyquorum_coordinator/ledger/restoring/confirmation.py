@@ -100,7 +100,8 @@ class Confirmation:
         self._keep = keep
         self._pass_on = pass_on
         # With the last cosignatures of a backup, restored custodians would take its history for the whole one.
-        self._vouching = Vouching(fanout, cosigned=lambda: None if is_from_backup else log.witnessed)
+        self._is_from_backup = is_from_backup
+        self._vouching = Vouching(fanout, cosigned=lambda: None if self._is_from_backup else log.witnessed)
         self._returns: dict[str, asyncio.Task[None]] = {}
         self._name = log_name(log.keys)
         self._known: dict[str, _Known] = {}
@@ -347,6 +348,7 @@ class Confirmation:
     def _continue(self) -> None:
         self._sequencer.resume()
         self._keep(None)
+        self._is_from_backup = False
         _log.info("ledger.open", size=self._sequencer.latest.checkpoint.size)
         self._change("current", None)
 

@@ -84,6 +84,12 @@ class Records:
         if self._lacks(thing, await self._database.read_plain(partial(_versions, thing))):
             await self.save(kind, own_id)
 
+    async def write_again(self, some: Sequence[Thing]) -> None:
+        """Write records that the store has lost. They keep their numbers, so that none outranks a later one that is
+        put back."""
+        for first in range(0, len(some), _PARALLEL):
+            await asyncio.gather(*(self._save(each, is_lost=True) for each in some[first : first + _PARALLEL]))
+
     async def run(self) -> None:
         """Save the things for which no caller waits, and delete earlier records. Runs until it is cancelled."""
         while True:
@@ -110,16 +116,18 @@ class Records:
         await self._database.write(partial(_settle, saved, earlier))
         return len(things) == _AT_ONCE
 
-    async def _save(self, thing: Thing, *, is_asked: bool = False) -> RecordName | None:
+    async def _save(self, thing: Thing, *, is_asked: bool = False, is_lost: bool = False) -> RecordName | None:
         """Returns the thing's newest record, if it has one."""
         async with self._locks.setdefault(thing, asyncio.Lock()):
-            name, record = await self._database.write(partial(self._take, thing, is_asked))
+            name, record = await self._database.write(partial(self._take, thing, is_asked, is_lost))
             if name is not None and record is not None:
                 await stored(lambda: self._objects.put(name.path, record.encode()))
                 self._written[name] = None
             return name
 
-    def _take(self, thing: Thing, is_asked: bool, session: Session) -> tuple[RecordName | None, Record | None]:
+    def _take(
+        self, thing: Thing, is_asked: bool, is_lost: bool, session: Session
+    ) -> tuple[RecordName | None, Record | None]:
         """Number the thing's changes. Returns the name of its newest record, and the record unless the store has it."""
         database = within(session)
         if not self.is_current:
@@ -133,7 +141,8 @@ class Records:
         if not versions:
             return None, None
         name = RecordName(versions[-1][0], thing.kind.name, thing.id)
-        return name, Record(self.cluster_id, rows_of(session, thing)) if self._lacks(thing, versions) else None
+        is_due = is_lost or self._lacks(thing, versions)
+        return name, Record(self.cluster_id, rows_of(session, thing)) if is_due else None
 
     def _lacks(self, thing: Thing, versions: Sequence[tuple[int, bool]]) -> bool:
         """Whether the store may lack the thing's present state."""
