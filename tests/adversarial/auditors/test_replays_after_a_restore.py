@@ -79,4 +79,5 @@ async def test_an_owners_old_change_ends_no_later_right(scene, folder, tmp_path,
             await client.service_create(folder, **TERMS)
         for request in seen:
             await ChangesStub(scene.running.caller("owner", "alice").channel).Enter(request)
-        assert [each.state for each in await (client.grants if right == "grant" else client.services)()] == ["active"]
+        states = [each.state for each in await (client.grants if right == "grant" else client.services)()]
+        assert states == (["active"] if right == "grant" else ["active", "revoked", "revoked"])

@@ -53,15 +53,16 @@ async def test_a_retired_key_deletes_no_data_while_no_quorum_answers(scene, tmp_
         store = Store(client._session)
         entry = await store.get("d")
         await leave_and_lose_the_quorum(scene, monkeypatch)
-        await fails(Reason.NO_QUORUM, store.remove(entry.header, time.time()))
+        await fails(Reason.UNKNOWN_OWNER, store.remove(entry.header, time.time()))
 
 
-async def test_its_withdrawal_is_then_left_to_the_ledger(scene, folder, monkeypatch):
+async def test_a_retired_key_withdraws_no_service_while_no_quorum_answers(scene, folder, monkeypatch):
     alice = scene.committee.owner
     async with connect(scene) as client:
         service = await client.service_create(folder, **TERMS)
         await leave_and_lose_the_quorum(scene, monkeypatch)
-        await enter(scene, client, alice, Withdrawal(owner="alice", identity=alice.identity.public, service="model"))
+        withdrawal = Withdrawal(owner="alice", identity=alice.identity.public, service="model")
+        await fails(Reason.UNKNOWN_OWNER, enter(scene, client, alice, withdrawal))
     assert await bundle_of(scene, service)
 
 

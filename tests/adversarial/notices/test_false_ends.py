@@ -47,6 +47,8 @@ def test_a_waiting_transfer_is_not_reported_as_cancelled(tmp_path, command):
         profile = SimpleNamespace(
             roster=c.roster,
             gap_after=lambda: 0,
+            last_total_loss=lambda: "",
+            roster_sources=(),
             follow_file=lambda: None,
             state_dir=tmp_path / "s",
             principal=lambda _: SimpleNamespace(actor="", name="hospital"),
@@ -56,6 +58,7 @@ def test_a_waiting_transfer_is_not_reported_as_cancelled(tmp_path, command):
         session.changes = lambda *_: Changes(connection, profile)
         session.require_same_custodians = lambda asked: None
         methods = TransferMethods(session)
+        methods._unrecoverable = AsyncMock(return_value=[])
         if command == "transfer":
             call = methods.transfer("bob")
         else:

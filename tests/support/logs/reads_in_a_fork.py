@@ -33,7 +33,12 @@ class Liar(Coordinator):
         made = Changes(
             connection,
             SimpleNamespace(
-                roster=self.committee.roster, gap_after=lambda: 0, follow_file=lambda: None, state_dir=Path(os.devnull)
+                last_total_loss=lambda: "",
+                roster_sources=(),
+                roster=self.committee.roster,
+                gap_after=lambda: 0,
+                follow_file=lambda: None,
+                state_dir=Path(os.devnull),
             ),
         )
         made.enter = self.enter
