@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import copy
 import sqlite3
+import sys
 
 import pytest
 
@@ -18,11 +19,21 @@ from tests.support.lies.scenes.data_sets import as_other, requested
 from tests.support.lies.stage import Person, open_stage
 
 pytestmark = pytest.mark.slow
+RUNS_ENDED_JOBS = """
+import sys, unittest.mock, keyquorum_coordinator.cli
+from keyquorum_coordinator.jobs.retention import Retention
+assert Retention.refuse_ended
+Retention.refuse_ended = unittest.mock.AsyncMock()
+keyquorum_coordinator.cli.app(sys.argv[1:])
+"""
 
 
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory):
-    with open_stage(tmp_path_factory.mktemp("stage") / "local") as made:
+    def make_hostile(cluster):
+        cluster.coordinator.command[:1] = sys.executable, "-c", RUNS_ENDED_JOBS
+
+    with open_stage(tmp_path_factory.mktemp("stage") / "local", adapt=make_hostile) as made:
         yield made
 
 

@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum.cluster import profile
 from keyquorum_coordinator.storage.database import RosterRow
+from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.rosters import keep_roster, older_rosters
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id
@@ -92,6 +93,7 @@ def test_a_certificate_comes_with_only_the_rosters_that_it_needs_also_after_many
     envelopes = [sign_roster(each, [world.operator]) for each in chain]
     engine = create_engine("sqlite://")
     RosterRow.__table__.create(engine)
+    RecordRow.__table__.create(engine)
     with Session(engine) as session:
         for roster, envelope in zip(chain, envelopes, strict=True):
             keep_roster(session, roster, envelope)
