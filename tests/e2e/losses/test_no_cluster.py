@@ -120,3 +120,6 @@ def test_every_kind_of_data_opens_after_the_cluster_is_gone(linked):
         **{f"jobs/{name}/job.log": b"computed\n" for name in (job, packed)},
     }
     assert not guide.unused()
+
+    some = "keyquorum recover --store store --identity alice.key.json --dir some --only data/cohort --only 'jobs/*'"
+    assert sorted(linked.json("alice", some)["asked"]) == sorted(["data/cohort", f"jobs/{job}", f"jobs/{packed}"])

@@ -55,6 +55,8 @@ DURATIONS = ("sign --postpone", "cluster apply --wait-for-keys", "collateral ref
 """These commands need other people or a vendor's server."""
 NAMES = r"up --stop|custodian (init|join) --(id|jurisdiction)|worker join --name|coordinator worker forget replica"
 """The tutorials use these examples."""
+ELSEWHERE = r"recover --only"
+"""tests/e2e/losses/test_no_cluster.py uses these examples."""
 NO_VALUES = r"revoke measurement subject|attest measure tdx --two-passes"
 
 
@@ -123,7 +125,7 @@ def run(layout, monkeypatch, capsys):
 def test_every_example_is_tried(helps):
     tried = {helps[option] for option in (*LINES, *DURATIONS)}
     others = [option for option, text in helps.items() if examples(text) and text not in tried]
-    assert [option for option in others if not re.fullmatch(f"{NAMES}|{NO_VALUES}", option)] == []
+    assert [option for option in others if not re.fullmatch(f"{NAMES}|{ELSEWHERE}|{NO_VALUES}", option)] == []
 
 
 @pytest.mark.parametrize("option", LINES)

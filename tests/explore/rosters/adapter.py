@@ -17,6 +17,7 @@ from keyquorum_core.changes import handover, voters
 from keyquorum_core.changes.state import InForce
 from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.transitions import confirmations, decisions
+from keyquorum_custodian.trust.replacements import have_stopped
 from tests.explore.rosters.chains import Link, Voter
 
 LONG_AGO, NOW = 1_800_000_000, 1_801_000_000
@@ -126,7 +127,7 @@ class Rules:
                 require=lambda: None,
                 warnings=list,
             ),
-            restore_state=SimpleNamespace(mark=me.restored or None, unheard=admin.unheard),
+            restore_state=SimpleNamespace(mark=me.restored or None, restored=False, unheard=admin.unheard),
             approvals=admin,
             clock=lambda: NOW,
         )
@@ -247,6 +248,13 @@ class _Admin:
         chain = max(installed, self._shown.newest, key=leaf_of).chain
         meant = (each for link in chain for each in link.custodians if each.name in named and self._is_gone(link, each))
         return all(each.bit & self._shown.stopped for each in meant)
+
+    def has_approved(self, line: str) -> bool:
+        """With its return, the admin confirms that all custodians have stopped whose keys the roster lacks."""
+        assert line == have_stopped(self._installed.roster), f"the search does not know when this is true: {line}"
+        chain = max(self._installed, self._shown.newest, key=leaf_of).chain
+        gone = (each for link in chain for each in link.custodians if self._is_gone(link, each))
+        return all(each.bit & self._shown.stopped for each in gone)
 
     def _is_gone(self, link: Link, custodian: Voter) -> bool:
         """A request names only an id. It cannot mean the holder whose keys the asking custodian can verify."""
