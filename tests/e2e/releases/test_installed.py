@@ -41,7 +41,8 @@ TABLES = ("keyquorum.prepare", "keyquorum.parquet", "keyquorum.cli.owners.prepar
 OPTIONAL = {
     **dict.fromkeys(("starlette", "uvicorn", "jinja2"), WEB),
     **dict.fromkeys(("httptools", "prometheus_client", "tomlkit"), GATEWAY),
-    **dict.fromkeys(("pyarrow", "numpy", "opendp", "openpyxl"), TABLES),
+    **dict.fromkeys(("numpy", "opendp", "openpyxl"), TABLES),
+    "pyarrow": (*TABLES, "keyquorum.recovery.derived"),
     "structlog": (*GATEWAY, "keyquorum_runtime.system", "keyquorum_runtime.joining.member"),
     "blake3": ("keyquorum_core.job.file_hash",),
     "opentelemetry": ("keyquorum_runtime.tracing",),
