@@ -124,5 +124,5 @@ async def test_a_later_roster_lets_no_custodian_report_old_changes(scene, monkey
 
     monkeypatch.setattr(LedgerCopiesService, "Read", read)
     await next_roster(scene)
-    await eventually(scene.running.server.changes._rosters_entered.is_set)
+    await eventually(scene.running.server.changes.rosters_entered.is_set)
     assert await scene.running.server.sequencer.find(change_id(sha256)) is None
