@@ -66,11 +66,11 @@ async def resume(scene):
 def describe_more(monkeypatch, liar, more):
     honest = description._describe
 
-    def describe(node, keys, digest):
+    def describe(node, keys, digest, *rest):
         if node is liar and digest:
             keys = [pb.KeyEpoch(key_id=h.key_id, epoch=h.epoch, state=h.state) for h in node.epochs.all()] + more
             digest = secrets.token_hex(8)
-        return honest(node, keys, digest)
+        return honest(node, keys, digest, *rest)
 
     monkeypatch.setattr(description, "_describe", describe)
 
