@@ -1,13 +1,15 @@
 """Measures how a coordinator rebuilds an empty job database from the records of many data sets.
 
-Each figure is from the start of the process until an owner's first list. ``start`` has the database, and is the floor.
-The memory is the process's highest resident size. The data sets have real headers, but no blocks and no leaves.
+Each figure is from the start of the process until an owner's first list of jobs. ``start`` has the database, and is the
+floor. The memory is the process's highest resident size. The data sets have real headers, but no blocks and no leaves.
 """
 
 from __future__ import annotations
 
 import re
+import sqlite3
 import time
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -81,11 +83,14 @@ def _restart(cluster: Cluster, amount: int, *, with_database: bool) -> dict[str,
         cluster.start([cluster.coordinator])
         while True:
             try:
-                client.data_set(f"set-{amount - 1}")
+                client.jobs()
             except UnavailableError:
                 time.sleep(0.1)
             else:
                 break
         seconds = time.perf_counter() - began
+    with closing(sqlite3.connect(cluster.layout.coordinator / "coordinator.db")) as database:
+        if database.execute("SELECT count(*) FROM data_sets").fetchone() != (amount,):
+            raise RuntimeError("the coordinator has answered without all data sets")
     peak = re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{cluster.coordinator.pid}/status").read_text())[0]
     return {"seconds": round(seconds, 1), "memory_mib": round(int(peak) / 1024)}
