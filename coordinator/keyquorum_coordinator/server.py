@@ -645,6 +645,7 @@ class CoordinatorServer:
         """Measure the prospects and the calendar. This also keeps the custodians' verdicts ready for a status."""
         await asyncio.sleep(2 * _MEASURE_SECONDS)  # until custodians are connected, nothing would work
         while True:
+            await self.catching_up.wait()  # each look at growing tables would delay their rebuild
             pause = _OUTLOOK_SECONDS
             try:
                 prospects, calendar = await self.status_reporter.outlook(self.outlook)
