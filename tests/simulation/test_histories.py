@@ -78,7 +78,8 @@ def test_a_wrong_clock_at_the_coordinator_expires_and_stops_nothing(simulate):
 )
 def test_running_clients_go_on_after_the_loss_of_a_quorum(simulate, losses):
     kind, _, steps = losses.partition(";")
-    told = simulate("--story", f"{kind}; open_copy alice d0; decrypt alice s0; {steps}; heal; open_copy alice d0")
+    before = "open_copy alice d0; decrypt alice s0; submit carol k0 now j1; wait 5"
+    told = simulate("--story", f"{kind}; {before}; {steps}; heal; result j1; open_copy alice d0")
     assert set(re.findall(r"-> (\S+)", told)) == {"ok"}, told
 
 

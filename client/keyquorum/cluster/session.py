@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.changes import Changes
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from keyquorum_core.release.job_binding import JobBinding
 
 __all__ = ["CONFIRM_GRACE", "ChangedError", "Session"]
+
+T = TypeVar("T")
 
 CONFIRM_GRACE = 3.0
 """Seconds to wait for more answers that confirm a key, once there are enough answers to use it."""
@@ -339,6 +341,25 @@ class Session:
         if not real_epochs.same_committee(found.roster, self.profile.roster):
             await self.require_known_signer(manifest)
         return found
+
+    async def verified(self, connection: Connection, manifest: Manifest, verify: Callable[..., T]) -> T:
+        """Call ``verify`` with ``roster``, ``made_for`` and ``now`` for this job.
+
+        A job's proof is in the newest checkpoint, which the custodians of a later roster may have cosigned. So after
+        a refusal, this follows their roster and tries again."""
+        pinned = self.profile.roster.digest
+
+        async def attempt() -> T:
+            made_for = await self.committee_of(connection, manifest)
+            return verify(roster=self.profile.roster, made_for=made_for, now=int(self.clock()))
+
+        try:
+            return await attempt()
+        except RefusedError:
+            await self.look_for_roster(manifest.key_id)
+            if self.profile.roster.digest == pinned:
+                raise
+        return await attempt()
 
     async def require_known_signer(self, manifest: Manifest) -> None:
         """Raises :class:`RefusedError` (``DELEGATION``) if the job's owner has never listed the delegate in it."""

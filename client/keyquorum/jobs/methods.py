@@ -502,14 +502,8 @@ class JobMethods:
         if not hint(message).statement:
             raise no_statement(job)
         manifest, _ = own_manifest(to_verify(message).job.manifest, owner.owner_identity, job_id)
-        outcome = verify_outcome(
-            outcome_from_wire(message),
-            job=job_id,
-            owner=owner.owner_identity,
-            roster=self._session.profile.roster,
-            made_for=await self._session.committee_of(connection, manifest),
-            now=int(self._session.clock()),
-        )
+        verify = partial(verify_outcome, outcome_from_wire(message), job=job_id, owner=owner.owner_identity)
+        outcome = await self._session.verified(connection, manifest, verify)
         ran = outcome.statement.outcome
         if (ran == "completed") != (job.state == "completed"):
             raise RefusedError(
@@ -542,14 +536,8 @@ class JobMethods:
         connection = self._session.connection("owner")
         message = await self._release(connection, job_id)
         manifest, _ = own_manifest(to_verify(message).job.manifest, owner.owner_identity, job_id)
-        release = verify_release(
-            outcome_from_wire(message),
-            job=job_id,
-            owner=owner.owner_identity,
-            roster=self._session.profile.roster,
-            made_for=await self._session.committee_of(connection, manifest),
-            now=int(self._session.clock()),
-        )
+        verify = partial(verify_release, outcome_from_wire(message), job=job_id, owner=owner.owner_identity)
+        release = await self._session.verified(connection, manifest, verify)
         batches = await fetch_batches(connection, job_id)
         key, _ = await self._job_key(connection, release, owner, silent)
         return await asyncio.to_thread(

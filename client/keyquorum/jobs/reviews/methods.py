@@ -488,14 +488,8 @@ class ReviewMethods:
                 break
             await asyncio.sleep(0.5)
         claimed = peek_manifest(to_verify(message).job.manifest)
-        outcome = verify_outcome(
-            outcome_from_wire(message),
-            job=job_id,
-            owner=claimed.owner_identity,
-            roster=self._session.profile.roster,
-            made_for=await self._session.committee_of(connection, claimed),
-            now=int(self._session.clock()),
-        )
+        verify = partial(verify_outcome, outcome_from_wire(message), job=job_id, owner=claimed.owner_identity)
+        outcome = await self._session.verified(connection, claimed, verify)
         if not is_held(outcome.statement):
             raise StateError(Reason.STATE, f"the result of job {job_id} is not held for review")
         return outcome, list(to_verify(message).decisions)
