@@ -113,7 +113,7 @@ class SealedKey:
         return self.header.epoch
 
     def context(self, owner: str) -> bytes:
-        """Identifies the parts, whoever has signed them. No key is derived from it."""
+        """Identifies the parts. It does not depend on their signer. No key is derived from it."""
         header = self.header
         place = header.key_id.encode(), u64be(header.epoch)
         return H("keyquorum/v1/recovery-parts", bytes.fromhex(header.digest), *place, *header.entries)
