@@ -42,6 +42,7 @@ T = TypeVar("T")
 CONFIRM_GRACE = 3.0
 """Seconds to wait for more answers that confirm a key, once there are enough answers to use it."""
 _LOOK_SECONDS = 300  # between two questions that only look for a newer roster
+_TEAM_SECONDS = 60  # between two questions about the team's identity, which a transfer changes
 
 
 class ChangedError(StateError):
@@ -55,7 +56,7 @@ class _Learned:
         self.roster = roster
         self.certificates: dict[str, KeyRecord] = {}
         self.delegates = KnownDelegates()
-        self.has_team = False
+        self.team_asked_at: float | None = None
         self.inherited: set[PublicIdentity] = set()
 
 
@@ -103,7 +104,7 @@ class Session:
     async def close(self) -> None:
         """Close the connections and forget the keys. Calling it again is harmless."""
         self._unlocked.clear()
-        self._learned.has_team = False
+        self._learned.team_asked_at = None
         self.recipients.forget()
         connections, self._connections = self._connections, {}
         for connection in connections.values():
@@ -227,9 +228,8 @@ class Session:
             principal = self.profile.principal(role)
             if role not in self._unlocked:
                 self._unlocked[role] = await self._unlock(principal)
-            if principal.actor and not (learned := self._believed()).has_team:
-                self._unlocked[role] = await self._with_team(principal, self._unlocked[role])
-                learned.has_team = True
+            if principal.actor:
+                await self._follow_team(role, principal)
         keys, workload = self._unlocked[role], principal.workload
         if workload is None:
             return keys
@@ -241,6 +241,17 @@ class Session:
             return principal.workload.keys()
         holder = principal.actor or principal.name
         return await asyncio.to_thread(unlock, principal.key_file, principal.role, holder, self._passphrase)
+
+    async def _follow_team(self, role: str, principal: Principal) -> None:
+        learned = self._believed()
+        if learned.team_asked_at is None:
+            self._unlocked[role] = await self._with_team(principal, self._unlocked[role])
+        elif abs(self.clock() - learned.team_asked_at) >= _TEAM_SECONDS:
+            with suppress(KeyquorumError):  # a request that needs the answer reports what is wrong
+                self._unlocked[role] = await self._with_team(principal, self._unlocked[role])
+        else:
+            return
+        learned.team_asked_at = self.clock()
 
     async def _with_team(self, principal: Principal, keys: LoadedKeys) -> LoadedKeys:
         from keyquorum_core.crypto.delegate import Delegate
