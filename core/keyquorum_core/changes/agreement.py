@@ -61,7 +61,9 @@ class Statements:
     def __init__(
         self, roster: Roster, question: Question, envelopes: Mapping[str, bytes], problems: Mapping[str, str]
     ) -> None:
-        self._quorum, self._roster = roster.quorum_of(), roster.digest
+        self._quorum = roster.quorum_of()
+        self._roster = roster.digest
+        self._previous_roster = roster.previous
         self.valid: dict[str, Statement] = {}
         self.problems: dict[str, str] = {}
         """Why each other custodian has no valid statement. Only for display."""
@@ -120,7 +122,12 @@ class Statements:
         """What helps if no quorum agrees."""
         if self._quorum.is_qualified(self.current):
             return "Try again in a moment: a change may be on its way. If this repeats, tell the operators."
-        if self.other_roster():
+        other = self.other_roster()
+        if other and other == self._previous_roster:
+            return (
+                "Your roster has not reached the custodians. An operator runs `keyquorum sign`, which sends it again."
+            )
+        if other:
             return "The custodians use another roster. Get it from an operator, and run `keyquorum roster follow`."
         if self._quorum.is_qualified(self.valid):
             return "Bring back the custodians or witnesses that do not cosign. `keyquorum cluster status` names them."
