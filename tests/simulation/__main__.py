@@ -8,7 +8,7 @@ import tempfile
 from collections import Counter
 from pathlib import Path
 
-from tests.simulation import disks, network, stories, system
+from tests.simulation import disks, network, signatures, stories, system
 
 
 def _parser():
@@ -84,7 +84,8 @@ def main(parser, options, clusters):
             return 1
     tried = [name for name in stories.STEPS if counts[f"{name} ok"] or counts[f"{name} failed"]]
     print("succeeded/failed:", ", ".join(f"{name} {counts[f'{name} ok']}/{counts[f'{name} failed']}" for name in tried))
-    totals = ", ".join(f"{counts[name]} {name}" for name in ("histories", "steps", "operations", "shares", "failures"))
+    names = "histories", "steps", "operations", "votes and decisions", "shares", "failures"
+    totals = ", ".join(f"{counts[name]} {name}" for name in names)
     print(f"{totals}; {sum(os.times()[:4]):.0f} s of processor time")
     return int(counts["failures"] > 0)
 
@@ -92,7 +93,7 @@ def main(parser, options, clusters):
 if __name__ == "__main__":
     _options = _parser().parse_args()
     _isolate()
-    for _layer in (system, disks, network):
+    for _layer in (system, disks, network, signatures):
         _layer.install()
     with tempfile.TemporaryDirectory(prefix="keyquorum-clusters-") as _folder:
         sys.exit(main(_parser(), _options, (_options.clusters or Path(_folder)).absolute()))

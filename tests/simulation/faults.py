@@ -4,6 +4,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.simulation import network
+from tests.simulation.cluster import AS_OPERATOR
 from tests.simulation.kernel import clock
 from tests.simulation.lies import LIES
 from tests.simulation.model import DataSet, Grant, Invariant, Job, Key, Secret, Service, ViolationError
@@ -157,15 +158,17 @@ def lose_everything(history, older):
         back_up_coordinator(history)
     for grant in model.all(Grant)[:1]:
         revoke_grant(history, grant)
-    history.shares.forget_leaves()
     _destroy(history, history.cluster.custodians)
+    history.shares.forget_leaves()
     _restore_coordinator(history, history.coordinator_backups - 1)
     model.lose_history()
 
 
 def _destroy(history, custodians):
+    history.check_ledger()
     for name in custodians:
         _harm(history, "lost", name)
+        history.decisions.lose(name)
         history.cluster.destroy(name)
 
 
@@ -194,6 +197,7 @@ def heal(history):
         history.backups = dict.fromkeys(history.backups)  # the keys have new epochs
     _wait_until_serving(history)
     history.faults.clear()
+    history.decisions.has_all_custodians = True
 
 
 def _wait_until_serving(history):
@@ -204,6 +208,8 @@ def _wait_until_serving(history):
         outcome = history.call(OPERATOR, _problems)
         if outcome.ok and not outcome.value:
             return
+        if "runs `keyquorum sign`" in outcome.error:
+            history.command(OPERATOR, f"keyquorum sign {AS_OPERATOR}")
         if clock.now > began + _RECOVERY_SECONDS:
             raise ViolationError(Invariant.RECOVERS, f"the status says: {outcome.error or outcome.value}")
 
@@ -238,4 +244,4 @@ def audit(history):
     owner = max(OWNERS, key=model.stands)
     for line in dict.fromkeys([*lines, "rotate k0", f"push {owner} k0 last", f"compute {owner} last"]):
         history.take(line)
-    history.shares.compare_with_ledger()
+    history.check_ledger()

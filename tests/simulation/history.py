@@ -13,7 +13,7 @@ from tests.simulation.lies import Liar
 from tests.simulation.lying_custodian import LyingCustodian
 from tests.simulation.model import NO, YES, Invariant, ViolationError
 from tests.simulation.programs import PASSPHRASE
-from tests.simulation.shares import Shares
+from tests.simulation.shares import Shares, stored_leaves
 from tests.simulation.stories import PREFIXES, STEPS
 
 _PATIENCE = 8
@@ -46,9 +46,10 @@ class Session:
 
 
 class History:
-    def __init__(self, kind, model, other_cluster):
+    def __init__(self, kind, model, decisions, other_cluster):
         self.cluster = Cluster(kind)
         self.model = model
+        self.decisions = decisions
         self.liar = Liar(other_cluster)
         self.lying_custodian = LyingCustodian(self.cluster.custodians[0])
         self.shares = Shares(model, self.lying_custodian.lies.__contains__)
@@ -65,6 +66,7 @@ class History:
         network.taps += [self.liar.record, self.shares.record]
         network.impostors.append(self.liar.impostor)
         network.forgers.append(self.lying_custodian.falsify)
+        decisions.watch()
 
     def take(self, step):
         """Raises :class:`ViolationError`."""
@@ -139,6 +141,12 @@ class History:
         return outcome
 
     # -- judging
+
+    def check_ledger(self):
+        """Call this also before the ledger can lose leaves."""
+        leaves = stored_leaves()
+        self.shares.compare_with(leaves)
+        self.decisions.check([leaves[index] for index in sorted(leaves)])
 
     def must_work(self, outcome, is_allowed=YES, invariant=Invariant.RECOVERS):
         """Without faults, what is allowed succeeds."""

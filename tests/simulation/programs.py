@@ -20,6 +20,7 @@ import keyquorum_custodian.cli
 import keyquorum_gpu_worker.cli
 import keyquorum_runtime
 from keyquorum.admin.inbox import custodians as inbox_calls
+from keyquorum.cluster import session
 from keyquorum_coordinator.board.hosting import host
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, UnavailableError
@@ -47,8 +48,6 @@ _COMMANDS = {
     "keyquorum-custodian": keyquorum_custodian.cli.app,
     "keyquorum-worker": keyquorum_gpu_worker.cli.app,
 }
-_PURE = ("_ed25519_verifies", "_ml_dsa_verifies")
-"""All nodes verify the same signatures, so they share the results."""
 _NOT_LOADED = re.compile(r"__main__|\.(migrations\.env|parquet|gateway|console)")
 _LAYERS = {"namespaces": True, "own_root": True, "other_user": True, "landlock": 1, "seccomp": True}
 identities = {}
@@ -141,8 +140,9 @@ def install():
     _load_everything()
     for owner, name, replacement in (
         (policy_bundle, "load_policies", lambda files: _parsed_policies(tuple(files.items()))),
-        *((PublicIdentity, name, cache(getattr(PublicIdentity, name))) for name in _PURE),
+        (PublicIdentity, "_ed25519_verifies", cache(PublicIdentity._ed25519_verifies)),  # all nodes verify the same
         (process, "harden", _nothing),
+        (session, "_TEAM_SECONDS", 5),  # a transfer's waiting period is short too
         (board.BoardClient, "_certificate", _board_certificate),
         (provider, "check_jail", lambda _: (_LAYERS, [Check("data", True, "simulated")])),
         (provider, "check_installers", lambda _, checks: checks),

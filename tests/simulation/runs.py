@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.simulation import faults, network, stories, system
+from tests.simulation.decisions import Decisions
 from tests.simulation.history import History
 from tests.simulation.kernel import clock
 from tests.simulation.model import Model, ViolationError
@@ -61,7 +62,7 @@ def _set_up(history, saved):
     clock.run(10)
     for process in cluster.processes:
         process.kill()
-    Path("model").write_bytes(pickle.dumps((history.model, clock.now)))
+    Path("model").write_bytes(pickle.dumps((history.model, history.decisions, clock.now)))
     Path("answers").write_bytes(pickle.dumps(history.liar.last_answers()))
     shutil.copytree(".", saved)
 
@@ -97,14 +98,15 @@ def _in_child(work, saved, seed, other_cluster):
     for name in ("HOME", "TMPDIR", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR"):
         os.environ[name] = tempfile.tempdir = os.getcwd()
     model = Model()
+    decisions = Decisions(stories.custodians_of(saved.name))
     if saved.exists():
         shutil.copytree(saved, ".", dirs_exist_ok=True)
-        model, clock.now = _load(Path("model"))
+        model, decisions, clock.now = _load(Path("model"))
     system.seed((seed, saved.exists()))
     network.chance.seed(seed)
     trace = hashlib.sha256()
     network.taps.append(lambda call, *_: trace.update(f"{clock.now:.3f} {call.method}".encode()))
-    history = History(saved.name, model, other_cluster)
+    history = History(saved.name, model, decisions, other_cluster)
     failure = ""
     try:
         work(history, saved)
@@ -113,5 +115,6 @@ def _in_child(work, saved, seed, other_cluster):
     except Exception as error:
         failure = f"{type(error).__name__}: an unexpected error\n{traceback.format_exc()}"
     history.counts["shares"] = history.shares.count
+    history.counts["votes and decisions"] = decisions.count
     outputs = "".join(f"-- {each.machine.name}\n{each.output.getvalue()}" for each in history.cluster.processes)
     return Report(failure, history.lines, history.counts, trace.hexdigest()[:12], outputs)

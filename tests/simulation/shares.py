@@ -57,16 +57,14 @@ class Shares:
 
     def forget_leaves(self):
         """The ledger is about to lose some."""
-        self.compare_with_ledger()
         self._leaves.clear()
 
-    def compare_with_ledger(self):
-        ledger = _stored_leaves()
+    def compare_with(self, ledger):
         if missing := [index for index, leaf in self._leaves.items() if ledger.get(index) != leaf]:
             raise ViolationError(Invariant.RIGHT, f"the ledger lacks the releases {missing}")
 
 
-def _stored_leaves():
+def stored_leaves():
     """From the database, and from the entry bundles of C2SP tlog-tiles."""
     with closing(sqlite3.connect(Path(COORDINATOR, "ledger.db"))) as database:
         leaves = dict(database.execute("SELECT number, leaf FROM ledger_leaves"))

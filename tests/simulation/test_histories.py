@@ -83,6 +83,16 @@ def test_running_clients_go_on_after_the_loss_of_a_quorum(simulate, losses):
     assert set(re.findall(r"-> (\S+)", told)) == {"ok"}, told
 
 
+def test_a_running_member_follows_its_teams_transfer(simulate):
+    told = simulate("--story", "2-of-3; add_member alice bob; pull bob d0; transfer alice bob; pull bob d0")
+    assert told.count("pull bob d0 -> ok") == 3, told
+
+
+def test_an_operator_is_told_to_send_a_roster_that_the_board_has_refused(simulate):
+    told = simulate("--story", "2-of-3; fill_disk coordinator; new_roster; show_key k0; heal")
+    assert re.search(r"show_key k0 -> NO_QUORUM: .* Your roster has not reached", told), told
+
+
 def test_a_seed_repeats_every_message(simulate):
     story = "2-of-3; lose_messages de-1; crash_after coordinator 4; rotate k0; restart; push bob k0 d1"
     first, again, other = (re.findall(r"messages (\w{12})", simulate("--story", story, "--seed", n)) for n in "112")
@@ -91,7 +101,10 @@ def test_a_seed_repeats_every_message(simulate):
 
 @pytest.mark.parametrize(("seed", "topics"), [("1", ""), ("3000", "keys,restores")])
 def test_a_random_history_keeps_the_invariants(simulate, seed, topics):
-    assert re.search(r"\d\d+ shares, 0 failures", simulate("--seed", seed, "--runs", "1", "--topics", topics))
+    assert re.search(
+        r"\d\d+ votes and decisions, \d\d+ shares, 0 failures",
+        simulate("--seed", seed, "--runs", "1", "--topics", topics),
+    )
 
 
 def test_lies_reach_their_victims(simulate, tmp_path):

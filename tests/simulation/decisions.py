@@ -1,0 +1,131 @@
+"""Checks that real custodians take only the steps of the proof's model (``tests/proof/steps.py``).
+
+It notes what each one has on its disk, cosigns and decides. The coordinator's leaves later say which history each
+root stands for. A lost custodian is outside the model, so no decision is checked until the cluster has healed.
+"""
+
+import hashlib
+import operator
+from collections import defaultdict
+from itertools import combinations
+
+from keyquorum_core.ledger.cosignatures import Cosigner
+from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.store import LedgerStore
+from tests.proof.steps import may_accept, may_cosign, may_decide
+from tests.simulation.kernel import current_process
+from tests.simulation.model import Invariant, ViolationError
+
+
+class Decisions:
+    """The world of the model. A history is a tuple of the leaves' hashes."""
+
+    both = staticmethod(operator.and_)
+    either = staticmethod(operator.or_)
+
+    def __init__(self, custodians):
+        count = len(custodians)
+        holders = count - count // 2  # of each seed, if a majority is a quorum
+        self._deciding_sets = list(combinations(custodians, count - (holders - 1) // 2))
+        self._histories = {_root(()): ()}
+        self._accepted = defaultdict(tuple)
+        self._cosigned = defaultdict(list)
+        self._unchecked = []
+        self.has_all_custodians = True
+        self.count = 0
+
+    def is_prefix(self, earlier, later):
+        return later[: len(earlier)] == earlier
+
+    def accepted(self, custodian):
+        return self._accepted[custodian]
+
+    def any_cosigned(self, member, holds):
+        return any(map(holds, reversed(self._cosigned[member])))
+
+    def all_members(self, deciding_set, holds):
+        return all(map(holds, deciding_set))
+
+    def watch(self):
+        """Notes each step from now on."""
+        stores = {}
+
+        def note_disk():
+            row = stores[current_process()]()
+            self._note("accept", _root(()) if row is None else row.root)
+
+        def opens(reader, keystore, witness, *_):
+            stores[current_process()] = lambda: LedgerStore(keystore).newest(witness.log)
+
+        def accepts(*_):
+            if current_process() in stores:  # not the command that restores a backup
+                note_disk()
+
+        def cosigns(cosigner, checkpoint, now):
+            note_disk()
+            self._note("cosign", checkpoint.root)
+
+        def decides(reader, size):
+            note_disk()
+            if self.has_all_custodians:
+                self._note("decide", size)
+
+        _precede(Reader, "__init__", opens)
+        _precede(LedgerStore, "accept", accepts)
+        _precede(Cosigner, "cosign", cosigns)
+        _precede(Reader, "_store_decided", decides)
+
+    def _note(self, step, argument):
+        self._unchecked.append((current_process().machine.name, step, argument))
+
+    def lose(self, custodian):
+        """Call :meth:`check` first."""
+        self.has_all_custodians = False
+        self._accepted.pop(custodian, None)
+
+    def check(self, leaves):
+        """Replays the noted steps. ``leaves`` are those of the coordinator. Raises :class:`ViolationError`."""
+        hashes = tuple(hashlib.sha256(b"\0" + leaf).digest() for leaf in leaves)
+        self._histories |= {_root(hashes[:size]): hashes[:size] for size in range(len(hashes) + 1)}
+        steps, self._unchecked = self._unchecked, []
+        for custodian, step, argument in steps:
+            self.count += step != "accept"
+            if not self._take(custodian, step, argument):
+                raise ViolationError(Invariant.RIGHT, f"the proof's model forbids a step of {custodian}: {step}")
+
+    def _take(self, custodian, step, argument):
+        if step == "decide":
+            history = self._accepted[custodian][:argument]
+            has_votes = any(may_decide(self, custodian, history, voters) for voters in self._deciding_sets)
+            return has_votes and len(history) == argument
+        if (history := self._histories.get(argument)) is None:
+            return False
+        if step == "cosign":
+            self._cosigned[custodian].append(history)
+            return may_cosign(self, custodian, history)
+        is_allowed = may_accept(self, custodian, history)
+        self._accepted[custodian] = history
+        return is_allowed
+
+
+def _precede(owner, name, observer):
+    real = getattr(owner, name)
+
+    def observed(*arguments):
+        observer(*arguments)
+        return real(*arguments)
+
+    setattr(owner, name, observed)
+
+
+_roots = {(): hashlib.sha256().digest()}
+
+
+def _root(hashes):
+    """RFC 6962."""
+    if len(hashes) == 1:
+        return hashes[0]
+    if hashes not in _roots:
+        middle = 1 << (len(hashes) - 1).bit_length() - 1
+        _roots[hashes] = hashlib.sha256(b"\1" + _root(hashes[:middle]) + _root(hashes[middle:])).digest()
+    return _roots[hashes]
