@@ -120,12 +120,12 @@ def steps(before, after, assumed):
     }
 
 
-def run_of(length, assumed):
-    """The formulas of any run with so many steps, and its last state."""
+def run_of(names, assumed):
+    """The formulas of any run with these steps, and its last state."""
     state = State(0)
     formulas = [*axioms(assumed), state.is_initial()]
-    for number in range(1, length + 1):
+    for number, name in enumerate(names, 1):
         following = State(number)
-        formulas.append(Or(*steps(state, following, assumed).values()))
+        formulas.append(steps(state, following, assumed)[name])
         state = following
     return formulas, state

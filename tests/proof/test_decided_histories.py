@@ -13,6 +13,7 @@ STEPS = steps(BEFORE, AFTER, ALL)
 
 def solve(*formulas):
     solver = z3.Solver()
+    solver.set(timeout=120_000)
     solver.add(*formulas)
     return solver.check()
 
@@ -32,10 +33,20 @@ def test_the_invariant_excludes_conflicting_decisions():
     assert solve(*axioms(ALL), BEFORE.keeps_votes(), Not(BEFORE.is_safe())) == unsat
 
 
-@pytest.mark.slow
+ATTACKS = {
+    Assumption.ACCEPTS_EXTENSIONS: "accept decide accept decide",
+    Assumption.COSIGNS_ACCEPTED: "cosign decide cosign decide",
+    Assumption.DECIDES_BY_VOTES: "decide decide",
+    Assumption.HONEST_OVERLAP: "accept decide accept decide",
+    Assumption.DURABLE_DISKS: "accept decide forget accept decide",
+    Assumption.UNFORGEABLE: "forge decide forge decide",
+    Assumption.NO_COLLISIONS: "accept decide decide",
+}
+
+
 @pytest.mark.parametrize("assumption", Assumption, ids=lambda assumption: assumption.name.lower())
 def test_without_an_assumption_a_run_decides_conflicting_histories(assumption):
-    formulas, last = run_of(6, ALL - {assumption})
+    formulas, last = run_of(ATTACKS[assumption].split(), ALL - {assumption})
     assert solve(*formulas, Not(last.is_safe())) == sat
 
 

@@ -254,6 +254,14 @@ def member_push(history, owner, other, key):
         history.call(other, work, team=owner)
 
 
+@step("teams", 0)
+def member_remove(history, other, data):
+    outcome = history.call(other, lambda client: client.data_remove(data.name, force=True), team=data.owner)
+    if outcome.ok and history.model.acts_for(other, data.owner) == NO:
+        raise ViolationError(Invariant.OPENS, f"{other} removed {data.name}")
+    data.exists = after(data.exists, NO, outcome.is_honest_ok)
+
+
 def _set_member(history, owner, member, wanted, function):
     if owner != member:
         team = history.model.teams[owner]

@@ -44,10 +44,11 @@ def test_every_operation_works_in_an_upgraded_cluster(simulate):
 def test_custodians_return_with_the_coordinator_and_rights_are_signed_again(simulate, older):
     story = (
         f"2-of-3; grant d0 bob g1; grant d0 carol g2; add_member alice carol; lose_everything {older}; heal;"
-        "pull bob d0; pull carol d0; decrypt carol s0; grant d0 bob g3; add_member alice carol; revoke_service v0"
+        "pull bob d0; pull carol d0; decrypt carol s0; member_remove carol d0; grant d0 bob g3;"
+        "add_member alice carol; revoke_service v0"
     )
     told, _, audit = simulate("--story", story).partition("The story has ended")
-    assert len(re.findall(r"-> REVOKED: .*missing history", told)) == 3, told
+    assert len(re.findall(r"-> REVOKED: .*missing history", told)) == 4, told
     assert all(f"{line} -> ok" in audit for line in ("pull alice d0", "pull bob d0", "decrypt carol s0")), audit
 
 
@@ -90,7 +91,7 @@ def test_a_running_member_follows_its_teams_transfer(simulate):
 
 def test_an_operator_is_told_to_send_a_roster_that_the_board_has_refused(simulate):
     told = simulate("--story", "2-of-3; fill_disk coordinator; new_roster; show_key k0; heal")
-    assert re.search(r"show_key k0 -> NO_QUORUM: .* Your roster has not reached", told), told
+    assert re.search(r"show_key k0 -> NO_QUORUM: .* Your roster has not", told), told
 
 
 def test_a_seed_repeats_every_message(simulate):

@@ -124,6 +124,7 @@ class Delegates(rpc.WorkloadsServicer):
             team = await self._teams.of(owner, doubted=doubted)
             found = None if team is None else next(filter(fits, team.delegations), None)
             if team is not None and found is not None:
+                await self._teams.require_after_loss(team, found)
                 return team, found
         raise no_delegation(owner, who)
 

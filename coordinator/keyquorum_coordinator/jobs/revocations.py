@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -41,13 +40,12 @@ from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import Claimed
 from keyquorum_core.changes.delegations import STORE
-from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type
-from keyquorum_core.datasets.deletion import DATA_SET, Deletion
+from keyquorum_core.datasets.deletion import Deletion
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.leaves.types import Revocation as RevocationLeaf
@@ -69,7 +67,6 @@ __all__ = ["MAX_RELAYED", "Withdrawals"]
 MAX_RELAYED: Final = 3 << 20
 """Most bytes of an envelope that fit into one message. Operators must give a larger one to custodians as a file."""
 _EVERY_SECONDS: Final = 5.0
-_FOLLOW_SECONDS: Final = 60.0
 _TOPIC: Final = Topic(REVOCATIONS.name)
 
 _log = logger()
@@ -96,10 +93,10 @@ class Withdrawals:
         self._changes = changes
         self.authority = authority
         self.heirs = Heirs(authority, changes, fanout)
-        self.teams = Teams(authority, database, self.heirs)
+        self.teams = Teams(authority, database, self.heirs, changes.contents)
         self._entered = ""
-        self._has_followed = False
-        self._follow_at = 0.0
+        self._unusable = ""
+        """The digest of a list in the ledger that is too large, or signed by former operators."""
         self._clock = clock
         self._on_leaf = on_leaf
         self._kept = self._offered = _Search(NOTHING)
@@ -163,40 +160,20 @@ class Withdrawals:
         if self._roster.cluster_id:
             await self.relay_once()  # the ledger must get the predecessor first
             # After a restore, one operator could send a replaced or void list. A void one would block all later lists.
-            if not self._has_followed or self._entered not in (bulletin.replaces, bulletin.digest):
-                await self._follow_ledger(bulletin)
+            await self._follow_ledger(bulletin)
         return await self._apply(bulletin, revocations, envelope)
 
     async def _follow_ledger(self, offered: Bulletin | None = None, *, sure: bool = False) -> None:
-        """Take the ledger's list, if a quorum states a higher version than the stored one. Raises ``ROLLBACK`` if
-        ``offered`` cannot follow that list, and with ``sure`` also ``NO_QUORUM``."""
-        question = Question(secrets.token_hex(16), (_TOPIC.tag,))
-        answer = await self._changes.ask(question, urgent=True)
-        statements = await asyncio.to_thread(self._changes.verified, question, answer)
-        try:
-            stated = statements.newest(_TOPIC)
-        except UnavailableError:
-            if sure:
-                raise
-            return  # a revocation must be possible while custodians are away
-        self._follow_at = time.monotonic() + _FOLLOW_SECONDS
-        version = (await self._database.read(self.current)).version
-        is_behind = bool(stated.digest) and int(stated.means) > version
-        if is_behind:
-            await self._take(stated.digest)
-            version = (await self._database.read(self.current)).version
-        # Liars and a custodian that is behind could state an old list.
-        versions = (each.topic(_TOPIC.tag).newest_means for each in statements.current.values())
-        self._has_followed = not any(each.isdecimal() and int(each) > version for each in versions)
-        # The ledger's list can be too large, or signed by former operators.
-        if is_behind and offered is not None:
-            check_successor(offered, int(stated.means), stated.digest)
-
-    async def _catch_up(self) -> None:
-        """Take the revocations that a restored database lacks. Raises ``NO_QUORUM``."""
-        # A revoked key could destroy data before the background task has an answer, and a liar could delay that.
-        if self._roster.cluster_id and not self._has_followed:
-            await self._follow_ledger(sure=True)
+        """Take the ledger's list, if it has a higher version than the stored one. Raises ``ROLLBACK`` if ``offered``
+        cannot follow that list, and as :class:`Authority`."""
+        newest = await self.authority.newest(_TOPIC, sure=sure)
+        version, _ = await self._database.read(_version) or (0, "")
+        if newest is None or int(newest.means) <= version:
+            return
+        if newest.digest != self._unusable:
+            await self._take(newest.digest)
+        if offered is not None:
+            check_successor(offered, int(newest.means), newest.digest)
 
     async def _take(self, digest: str) -> None:
         """Store the ledger's list, if it is well formed and has the signatures of the present operators."""
@@ -208,6 +185,7 @@ class Withdrawals:
                         revocations = await asyncio.to_thread(Revocations.read, bulletin)
                         self._entered, _ = await self._apply(bulletin, revocations, envelope, in_ledger=True)
                         return
+        self._unusable = digest
 
     async def _apply(
         self, bulletin: Bulletin, revocations: Revocations, envelope: bytes, *, in_ledger: bool = False
@@ -309,7 +287,7 @@ class Withdrawals:
         ``UNKNOWN_OWNER`` and :class:`UnavailableError`. Use ``sure`` before anything is replaced or deleted: a restored
         ledger can lack a transfer until custodians have answered."""
         if sure:
-            await self._catch_up()
+            await self._follow_ledger(sure=True)
         signer = signer or owner
         await self.check_standing(signer.fingerprint)
         steps = await self.heirs.steps(owner.fingerprint, sure=sure or signer != owner)
@@ -336,12 +314,7 @@ class Withdrawals:
         cluster_id, now = self._roster.cluster_id, int(self._clock())
         signer = await asyncio.to_thread(Deletion.signer_of, order, cluster_id, kind, subject, now)
         # A restored coordinator can lack the change that has retired or revoked the signer.
-        await self.authority.current(sure=True)
-        try:
-            await self._catch_up()
-        except KeyquorumError as error:
-            if kind == DATA_SET or error.reason is not Reason.NO_QUORUM:
-                raise
+        await self._follow_ledger(sure=True)
         if peer.delegation is not None and signer.fingerprint == peer.delegation.fingerprint:
             peer.delegation.require_action(STORE)
             await self.check_signer(signer)  # the team's list can still name a retired key
@@ -377,8 +350,7 @@ class Withdrawals:
             self._waking.clear()
             try:
                 await self.relay_once()
-                if self._roster.cluster_id and not self._has_followed and time.monotonic() >= self._follow_at:
-                    await self._follow_ledger()
+                await self._follow_ledger()
             except KeyquorumError as error:
                 _log.error("revocations.not_sent", reason=str(error.reason), message=error.message)
             try:

@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from typing import NamedTuple
 
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_core.changes.loss import LOSS, read_loss
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Step, follow_stated, transferred, walk_steps
 from keyquorum_core.errors import RefusedError
 
-__all__ = ["Heirs"]
+__all__ = ["Heirs", "Holder"]
+
+
+class Holder(NamedTuple):
+    fingerprint: str | None
+    """Of the identity that has the name, if any."""
+    lost_before: int = 0
+    """The rights that it gave before this unix time count as revoked."""
 
 
 class Heirs:
@@ -36,15 +45,15 @@ class Heirs:
 
     async def has_name(self, name: str, fingerprint: str) -> bool:
         """Whether a quorum knows this identity under this name now. Raises ``NO_QUORUM``."""
-        return fingerprint == await self.fingerprint_of(name)
+        return fingerprint == (await self.holder_of(name)).fingerprint
 
-    async def fingerprint_of(self, name: str) -> str | None:
-        """The identity that a quorum knows under this name now, if any. Raises ``NO_QUORUM``."""
+    async def holder_of(self, name: str) -> Holder:
+        """What a quorum states about this name now. Raises ``NO_QUORUM``."""
         if not self._fanout.roster.cluster_id:  # custodians state nothing
-            return None
-        question = Question(secrets.token_hex(16), owner=name)
+            return Holder(None)
+        question = Question(secrets.token_hex(16), (LOSS.tag,), owner=name)
         statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
         try:
-            return statements.fingerprint_of(name)
+            return Holder(statements.fingerprint_of(name), statements.reached(lambda each: read_loss(each.topics[0])))
         except RefusedError:
-            return None
+            return Holder(None)

@@ -12,12 +12,14 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.ledger.heirs import Heirs
+from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.heirs import Heirs, Holder
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index.tables import TopicRow
 from keyquorum_core.cache import Cache
-from keyquorum_core.changes.delegations import Delegations, sealer
+from keyquorum_core.changes.delegations import Delegation, Delegations, sealer
+from keyquorum_core.changes.loss import from_lost_history
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -73,12 +75,12 @@ class _Stated(Generic[_T]):
 class Teams:
     """Methods raise ``NO_QUORUM``. With ``doubted``, they ask again unless the last answer is very recent."""
 
-    def __init__(self, authority: Authority, database: Database, heirs: Heirs) -> None:
+    def __init__(self, authority: Authority, database: Database, heirs: Heirs, contents: Contents) -> None:
         self._authority = authority
         self._database = database
         self._heirs = heirs
-        self._holders: Cache[str, _Stated[str | None]] = Cache(4096)
-        """For each team's name: the fingerprint of the identity that has it."""
+        self._contents = contents
+        self._holders: Cache[str, _Stated[Holder]] = Cache(4096)
         self._lists: Cache[tuple[str, str], tuple[int, Delegations | None]] = Cache(4096)
         self._issuers = "", Issuers({})
 
@@ -88,11 +90,28 @@ class Teams:
         # Without a list under this name, no custodian is asked. So strangers cannot keep them busy.
         if owner not in self._holders and await self._list(owner, "") is None:
             return None
-        holder = self._holders.use(owner)
-        if holder is None:
-            holder = self._holders[owner] = _Stated(partial(self._heirs.fingerprint_of, owner))
-        fingerprint = await holder.get(doubted=doubted)
+        fingerprint = (await self._holder(owner, doubted=doubted)).fingerprint
         return None if fingerprint is None else await self._list(owner, fingerprint)
+
+    async def require_after_loss(self, team: Delegations, delegation: Delegation) -> None:
+        """Raises ``REVOKED`` if the team's last list from before a loss of history has this delegation."""
+        lost_before = (await self._holder(team.owner, doubted=False)).lost_before
+        newest = await self._authority.newest(team.topic) if lost_before else None
+        digest = "" if newest is None else newest.digest
+        while digest:
+            row = await self._contents.find(digest)
+            if row is not None and (change := peek_bulletin(row.content)).issued_at >= lost_before:
+                digest = change.replaces
+            elif row is None or Delegations.of(row.content).find(delegation.name) == delegation:
+                raise from_lost_history(f"the delegation to {delegation.name}", team.owner, lost_before)
+            else:
+                return
+
+    async def _holder(self, owner: str, *, doubted: bool) -> Holder:
+        stated = self._holders.use(owner)
+        if stated is None:
+            stated = self._holders[owner] = _Stated(partial(self._heirs.holder_of, owner))
+        return await stated.get(doubted=doubted)
 
     async def issuers(self, *, doubted: bool = False) -> Issuers:
         await self._authority.current(everyones=doubted)

@@ -124,9 +124,7 @@ class Statements:
             return "Try again in a moment: a change may be on its way. If this repeats, tell the operators."
         other = self.other_roster()
         if other and other == self._previous_roster:
-            return (
-                "Your roster has not reached the custodians. An operator runs `keyquorum sign`, which sends it again."
-            )
+            return "Your roster has not reached the custodians. An operator runs `keyquorum sign` to send it again."
         if other:
             return "The custodians use another roster. Get it from an operator, and run `keyquorum roster follow`."
         if self._quorum.is_qualified(self.valid):

@@ -16,6 +16,7 @@ from typing import Final
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, Span, epoch_topic, key_topic
+from keyquorum_core.changes.loss import LOSS, state_loss
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.rules import NO_HISTORY, effect_of, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce
@@ -324,6 +325,8 @@ class Changes:
         return tuple(self._state_of(tag, size) for tag in tags)
 
     def _state_of(self, tag: str, size: int) -> TopicState:
+        if tag == LOSS.tag:
+            return state_loss(self.lost_before)
         newest = self.at(tag, MAX_INTEGER)
         # A change in a fork could otherwise end a kept restriction at the clients.
         kept = _strictest(tag, self.kept(tag, self.decided_size))

@@ -7,6 +7,7 @@ from typing import Final
 
 from keyquorum_core.changes import delegations
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, in_ledger, no_delegation
+from keyquorum_core.changes.loss import from_lost_history
 from keyquorum_core.changes.owners import ended
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
@@ -20,7 +21,6 @@ from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
 from keyquorum_core.workloads import ISSUERS, Issuers, audience, custodian_audience, read_token, sealing_info
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.release.rights import from_lost_history
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.control import Control
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from itertools import permutations
 
 from keyquorum_core.changes.delegations import not_a_sealer, sealer
+from keyquorum_core.changes.loss import from_lost_history
 from keyquorum_core.changes.owners import (
     DataSetValue,
     ListedGrant,
@@ -41,7 +42,7 @@ from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.trust.control import Control
 
-__all__ = ["Rights", "from_lost_history"]
+__all__ = ["Rights"]
 
 
 class Rights:
@@ -225,17 +226,6 @@ class Rights:
         if covered is None or issued_at < int(covered.means):
             # A custodian that came later does not know what owners revoked before its time.
             self._old.require_covered(owner, what, issued_at)
-
-
-def from_lost_history(what: str, owner: str, lost_before: int) -> RefusedError:
-    """The refusal of a right that was signed before the ledger lost history."""
-    return RefusedError(
-        Reason.REVOKED,
-        f"{what} counts as revoked, because the cluster was restored with missing history",
-        expected=f"one from {moment(lost_before)} or later",
-        next_step=f"Ask {owner} to sign it again.",
-        details={"target": "history"},  # the status then shows a fault: perhaps no one has meant to end it
-    )
 
 
 def _revoked(what: str, owner: str, why: str = "was revoked") -> RefusedError:

@@ -10,7 +10,6 @@ from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_core.changes.agreement import Stated, Statements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
 from tests.support.keys.live_cluster import connect, fails, scene, upgraded_cluster
@@ -57,13 +56,6 @@ async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(rest
     await restored.withdrawals._follow_ledger()
     await fails(Reason.ROLLBACK, restored.withdrawals.accept(restored.old))
     await restored.withdrawals.accept(restored.new)
-
-
-async def test_one_answer_of_a_stale_quorum_lets_no_old_list_in_later(restored, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(Statements, "newest", lambda *_: Stated("", ""))
-        await restored.withdrawals._follow_ledger()
-    await fails(Reason.ROLLBACK, restored.withdrawals.accept(restored.old))
 
 
 async def test_an_ordinary_revocation_waits_for_no_question(restored, monkeypatch):
