@@ -699,10 +699,13 @@ def _server_options() -> list[tuple[str, int]]:
     return list(options.items())
 
 
-async def serve(directory: Path, *beside: Callable[[CoordinatorServer], Awaitable[None]]) -> bool:
+_Task = Callable[[CoordinatorServer], Awaitable[None]]
+
+
+async def serve(directory: Path, *beside: _Task, prepare: _Task | None = None) -> bool:
     """Serve until SIGTERM or SIGINT (returns False), or until the caller must serve again (returns True).
 
-    That is when one of the tasks ``beside`` ends, or when SIGHUP finds a changed configuration.
+    That is when one of the tasks ``beside`` ends, or when SIGHUP finds a changed configuration. ``prepare`` runs first.
     Prints one line of JSON on standard output when the coordinator is ready."""
     config = load_config(directory)
     server = CoordinatorServer(config, load_trust(config, int(time.time())))
@@ -718,6 +721,8 @@ async def serve(directory: Path, *beside: Callable[[CoordinatorServer], Awaitabl
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, reload)
     try:
+        if prepare is not None:
+            await prepare(server)
         await server.start()
         print(
             json.dumps(

@@ -8,7 +8,7 @@ from tests.simulation.cluster import AS_OPERATOR
 from tests.simulation.kernel import clock
 from tests.simulation.lies import LIES
 from tests.simulation.model import DataSet, Grant, Invariant, Job, Key, Secret, Service, ViolationError
-from tests.simulation.operations import LATER, lease, revoke_grant, rotate
+from tests.simulation.operations import LATER, lease, revoke_grant, rotate, show_key
 from tests.simulation.stories import COORDINATOR, OPERATOR, OWNERS, step
 
 _CLOCK_ERRORS = {"+8h": 8 * 3600, "+1m": 60, "-1m": -60, "-8h": -8 * 3600}
@@ -139,6 +139,8 @@ def lose(history, custodian):
 def lose_several(history, count):
     """Their backups can be of any age, but each has every epoch."""
     heal(history)
+    for key in history.model.all(Key):
+        show_key(history, key)  # an interrupted rotation may have ended
     lost = history.cluster.custodians[: int(count)]
     _back_up(history, [name for name in lost if history.backups.get(name) != _epochs(history)])
     _destroy(history, lost)

@@ -94,6 +94,24 @@ def test_an_operator_is_told_to_send_a_roster_that_the_board_has_refused(simulat
     assert re.search(r"show_key k0 -> NO_QUORUM: .* Your roster has not", told), told
 
 
+def test_a_restored_coordinator_finds_the_later_roster_without_an_operator(simulate):
+    story = "2-of-3; back_up_coordinator; new_roster; restore_coordinator 0; heal; add_member alice bob"
+    assert "decrypt bob s0 -> ok" in simulate("--story", story)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    "story",
+    [
+        "3-of-5; crash_after jp-1 3; rotate k0; heal; rotate k0",
+        "2-of-3; lose_everything custodians; new_roster; drop_tables; heal",
+    ],
+    ids=["missed cancellation", "roster that only the board has"],
+)
+def test_a_story_that_has_failed_once(simulate, story):
+    assert "rotate k0 -> ok" in simulate("--story", story).partition("The story has ended")[2]
+
+
 def test_a_seed_repeats_every_message(simulate):
     story = "2-of-3; lose_messages de-1; crash_after coordinator 4; rotate k0; restart; push bob k0 d1"
     first, again, other = (re.findall(r"messages (\w{12})", simulate("--story", story, "--seed", n)) for n in "112")

@@ -17,7 +17,9 @@ from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.config import load_config, load_trust
 from keyquorum_coordinator.jobs.policy import install_document
 from keyquorum_coordinator.server import CoordinatorServer, serve
+from keyquorum_coordinator.storage.database import RosterRow
 from keyquorum_coordinator.storage.rosters import keep_roster
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import CEREMONY, COORDINATORS_POLICY, MEMBERS, Document
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -47,7 +49,9 @@ async def host(directory: Path, invite: Callable[[], None]) -> None:
     async with listening(board):
         _log.info("board.serving", address=board.listen)
         invite()
-        while await delivery.wait_for_roster() and await serve(directory, delivery.until_next_roster):
+        while await delivery.wait_for_roster():
+            if not await serve(directory, delivery.until_next_roster, prepare=delivery.keep_earlier_rosters):
+                return
             _log.info("restarting with the new roster or configuration")
             board.config = load_config(directory)
             delivery = _Delivery(board)
@@ -68,6 +72,9 @@ class _Delivery:
         self._config = board.config
         self._looked = time.monotonic()
         self._served = 0
+        self._compared: int | None = None
+        """The version of the ledger's index at the last comparison with the board."""
+        self._shown: set[str] = set()
         self._problems: dict[str, str] = {}
 
     async def wait_for_roster(self) -> bool:
@@ -95,13 +102,13 @@ class _Delivery:
     async def until_next_roster(self, server: CoordinatorServer) -> None:
         done: set[bytes] = set()
         self._board.use_clock(server.clock)
-        if self._board.is_successor:
-            with self._reported("earlier rosters"):
-                await server.database.write(self._keep_rosters)
         while not await asyncio.to_thread(self._install_roster):
             newest = self._board.register.roster
             if newest is not None and newest.version > self._served and self._on_disk() == newest.version:
                 return  # another coordinator with the same folder has installed the next roster
+            with self._reported("the ledger's documents"):
+                if await self._learn_missed(server):
+                    continue
             # A change would wait until the ledger opens, which can need the next roster's restored custodians.
             if server.fanout.roster.cluster_id and server.confirmation.problem is not None:
                 await self._step()
@@ -131,12 +138,42 @@ class _Delivery:
                     done.add(held)
             while self._board.register is register:
                 await self._step()
+                with self._reported("the ledger's documents"):
+                    await self._learn_missed(server)
 
-    def _keep_rosters(self, session: Session) -> None:
-        """A successor has served none of the earlier rosters. It needs them to verify the keys of their time."""
-        for each in self._board.register.chain:
-            if each.version < self._served:
-                keep_roster(session, each.roster, each.verified([each.roster]).envelope)
+    async def _learn_missed(self, server: CoordinatorServer) -> bool:
+        """Gives a restored board the later rosters and members that the store or the ledger has brought back. Returns
+        whether there were any."""
+        is_open = server.confirmation.problem is None
+        if not server.fanout.roster.cluster_id or (is_open and self._compared == server.authority.version):
+            return False
+        version = server.authority.version
+        contents = server.changes.contents
+        missed = await contents.rosters(self._served)
+        # Of two rosters of one version, only the operators can say which one counts.
+        if len({peek_roster(envelope).version for envelope in missed.values()}) < len(missed):
+            missed = {}
+        members = await server.authority.newest(Topic(MEMBERS)) if is_open else None
+        if members is not None and (row := await contents.stored(members.digest)) is not None:
+            missed[members.digest] = row.content
+        register = self._board.register
+        self._shown |= {each.digest for each in (*register.chain, *register.accepted.values())}
+        if new := [envelope for digest, envelope in missed.items() if digest not in self._shown]:
+            await asyncio.to_thread(self._board.learn, *new)
+        self._shown.update(missed)
+        self._compared = version if is_open else None
+        return bool(new)
+
+    async def keep_earlier_rosters(self, server: CoordinatorServer) -> None:
+        """The database can lack some. It needs them to verify the keys of their time, also those in its store."""
+
+        def keep(session: Session) -> None:
+            for each in self._board.register.chain:
+                if each.version < self._served and session.get(RosterRow, each.digest) is None:
+                    keep_roster(session, each.roster, each.verified([each.roster]).envelope)
+
+        with self._reported("earlier rosters"):
+            await server.database.write(keep)
 
     async def _deliver(self, document: Document, server: CoordinatorServer) -> None:
         if document.cluster_id and document.kind != "revocations":

@@ -16,6 +16,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from typing import Final
+from keyquorum_runtime.rpc.errors import from_rpc_error
+import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -60,6 +63,7 @@ __all__ = ["Making"]
 
 LONG_STEP = 0.5
 """A step that takes more seconds than this is stored, so that people see where a ceremony waits."""
+_CEREMONY_ID: Final = re.compile("[0-9a-f]{32}")
 _FEW_SEEDS = 40
 _MAX_STATEMENT = 1 << 17
 
@@ -263,7 +267,12 @@ class Making(Driver):
         propose = pb.ProposeRequest(plan=self.envelope, ceremony_keys=True)
 
         async def proposed_by(link: Link) -> Message:
-            answer = await link.ceremonies.Propose(propose, timeout=self._timeout(Step.PROPOSE))
+            try:
+                answer = await link.ceremonies.Propose(propose, timeout=self._timeout(Step.PROPOSE))
+            except grpc.aio.AioRpcError as error:
+                if not await self._cancel_leftover(link, from_rpc_error(error, link.id)):
+                    raise
+                answer = await link.ceremonies.Propose(propose, timeout=self._timeout(Step.PROPOSE))
             if not answer.went_by:  # otherwise the participants may be fewer than those who are asked
                 early.heard(link.id, answer.statement)
             return answer
@@ -293,6 +302,21 @@ class Making(Driver):
         if saying and (left_out := sorted(answers.keys() - present.keys())):
             self._left_out = f". {', '.join(saying)} said that the ceremony had begun without {', '.join(left_out)}"
         return present
+
+    async def _cancel_leftover(self, link: Link, refusal: KeyquorumError) -> bool:
+        """Whether the refusal was about another ceremony for this epoch, which the custodian has now cancelled.
+
+        The database has at most one live ceremony for each epoch. So that one was cancelled while the custodian was
+        away, or was lost with an earlier database."""
+        rival = str(refusal.actual)
+        if refusal.reason is not Reason.EXISTS or not _CEREMONY_ID.fullmatch(rival):
+            return False
+        request = pb.CancelRequest(ceremony_id=rival, cause="the coordinator no longer runs it")
+        try:
+            await link.ceremonies.Cancel(request, timeout=self._timeout(Step.PROPOSE))
+        except grpc.aio.AioRpcError:
+            return False
+        return True
 
     def _went_by(self, answers: Mapping[str, pb.ProposeResponse]) -> tuple[set[str], list[str]]:
         """The participants, if they are fixed; and the custodians that are the only source of this. No one can verify

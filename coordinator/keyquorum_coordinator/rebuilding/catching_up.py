@@ -82,6 +82,7 @@ class CatchingUp:
         self._looking = asyncio.Lock()
         self._merged = 0
         self._trouble = ""
+        self._is_store_away = False
         self._first_leaf: int | None = None
         """Where the database stood in the ledger when it was found. None once the later leaves were compared."""
 
@@ -98,13 +99,13 @@ class CatchingUp:
             return
         # Custodians have keys and changes too, so these do not wait for a store that is away.
         can_do_without = not name.startswith(_STORED)
-        if not (can_do_without and self._trouble):
+        if not (can_do_without and self._is_store_away):
             await set_within(self._caught_up, _PATIENCE)
-        if can_do_without and (self._trouble or not self._merged):
+        if can_do_without and (self._is_store_away or not self._merged):
             return
         if not self._is_current():
             raise UnavailableError(
-                Reason.STORAGE if self._trouble else Reason.UNAVAILABLE,
+                Reason.STORAGE if self._is_store_away else Reason.UNAVAILABLE,
                 "the coordinator is comparing its database with its store",
                 actual=self._progress(),
                 next_step="Try again in a moment. `keyquorum cluster status` shows the progress",
@@ -140,6 +141,7 @@ class CatchingUp:
                 if trouble != self._trouble:
                     _log.error("rebuild.delayed", reason=str(error.reason), message=trouble)
                 self._trouble = trouble
+                self._is_store_away = error.reason is Reason.STORAGE
                 await asyncio.sleep(_RETRY_SECONDS)
             else:
                 await set_within(self._waking, _LOOK_SECONDS if self._first_leaf is None else _RETRY_SECONDS)
@@ -197,6 +199,7 @@ class CatchingUp:
             raise UnavailableError(Reason.STORAGE, "another database server has taken over meanwhile")
         self._records.caught_up = server
         self._trouble = ""
+        self._is_store_away = False
         self._caught_up.set()
         if merged:
             _log.warning("rebuild.done", records=merged)
