@@ -179,7 +179,10 @@ def rewrap(history, data):
     epoch = model.things[data.key].newest
     if epoch > max(data.epochs):
         outcome = history.call(data.owner, lambda client: client.data_rewrap(data.name, to_epoch=epoch))
-        history.must_work(outcome, min(_controls(model, data), model.is_usable(data)), Invariant.OPENS)
+        if f"epoch {epoch} of key {data.key} takes no new data" in outcome.error:
+            show_key(history, model.things[data.key])  # a rotation without an answer may have happened
+        if model.things[data.key].newest == epoch:
+            history.must_work(outcome, min(_controls(model, data), model.is_usable(data)), Invariant.OPENS)
         data.epochs = {epoch} if outcome.is_honest_ok else data.epochs | {epoch}
 
 
