@@ -12,7 +12,8 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum_coordinator import __version__
-from keyquorum_coordinator.api.access import Enclosed, JobRequests, Submission
+from keyquorum_coordinator.api.job_requests import JobRequests, Submission
+from keyquorum_coordinator.api.worker_requests import Enclosed, WorkerRequests
 from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.messages import (
@@ -321,7 +322,7 @@ class ArtifactsService(rpc.ArtifactsServicer):
         self._job_requests = job_requests
 
     async def Stat(self, request: pb.StatArtifactRequest, context: Context) -> pb.ArtifactState:
-        await self._job_requests.may_stat(peer_of(context), request.job_id, request.kind)
+        await self._job_requests.access.may_stat(peer_of(context), request.job_id, request.kind)
         return artifact_message(await self._job_requests.artifacts.state(request.job_id, request.kind))
 
     async def Upload(self, request_iterator: AsyncIterator[pb.UploadChunk], context: Context) -> pb.ArtifactState:
@@ -356,7 +357,7 @@ class ArtifactsService(rpc.ArtifactsServicer):
                 upload.close()
 
     async def _write_right(self, peer: Peer, asked: pb.UploadStart | pb.PlaceBlocksRequest) -> WriteRight:
-        right = await self._job_requests.may_upload(peer, asked.job_id, asked.kind)
+        right = await self._job_requests.access.may_upload(peer, asked.job_id, asked.kind)
         if peer.role != "worker":
             return right
         return await self._job_requests.ranks.own_only(right, asked.job_id, peer.name, asked.seat, asked.kind)
@@ -372,14 +373,14 @@ class ArtifactsService(rpc.ArtifactsServicer):
 
     async def Locate(self, request: pb.DownloadRequest, context: Context) -> pb.BlockPlaces:
         peer = peer_of(context)
-        await self._job_requests.may_download(peer, request.job_id, request.kind)
+        await self._job_requests.access.may_download(peer, request.job_id, request.kind)
         if peer.role == "worker":
             self._job_requests.jobs.touch(request.job_id, peer.name)
         return await locate(self._job_requests.artifacts, request.job_id, request.kind, request.offset)
 
     async def Download(self, request: pb.DownloadRequest, context: Context) -> AsyncIterator[pb.DownloadChunk]:
         peer = peer_of(context)
-        await self._job_requests.may_download(peer, request.job_id, request.kind)
+        await self._job_requests.access.may_download(peer, request.job_id, request.kind)
         pieces = self._job_requests.artifacts.download(request.job_id, request.kind, request.offset)
         async with aclosing(pieces) as stream:
             async for data in stream:
@@ -391,18 +392,19 @@ class ArtifactsService(rpc.ArtifactsServicer):
 
 class WorkersService(rpc.WorkersServicer):
     def __init__(self, job_requests: JobRequests) -> None:
+        self._workers = WorkerRequests(job_requests)
         self._job_requests = job_requests
 
     async def Claim(self, request: pb.ClaimRequest, context: Context) -> pb.ClaimResponse:
-        roster = self._job_requests.newer_roster(request.roster_version)
+        roster = self._workers.newer_roster(request.roster_version)
         if roster:  # the worker needs it to verify its next job
             return pb.ClaimResponse(roster=roster)
         machine, room = machine_from(request), room_from(request)
-        job = await self._job_requests.claim(peer_of(context), request.job_id, request.wait_seconds, machine, room)
+        job = await self._workers.claim(peer_of(context), request.job_id, request.wait_seconds, machine, room)
         message = job_message(job)
-        stored, message.bundle = await self._job_requests.inputs(job)
+        stored, message.bundle = await self._workers.inputs(job)
         message.small_bytes = SMALL_BYTES
-        message.window_statements.extend(self._job_requests.challenge_at_hand())
+        message.window_statements.extend(self._workers.challenge_at_hand())
         message.checkpoints.CopyFrom(pb.Checkpoints(stored=map(artifact_message, stored)))
         handed = await self._job_requests.handed(job, always=request.certificate)
         if handed is not None:
@@ -412,13 +414,13 @@ class WorkersService(rpc.WorkersServicer):
 
     async def GetChallenge(self, request: pb.GetChallengeRequest, context: Context) -> pb.GetChallengeResponse:
         return pb.GetChallengeResponse(
-            window_statements=await self._job_requests.challenge(peer_of(context), request.job_id),
-            roster=self._job_requests.newer_roster(request.roster_version),
+            window_statements=await self._workers.challenge(peer_of(context), request.job_id),
+            roster=self._workers.newer_roster(request.roster_version),
         )
 
     async def Release(self, request: pb.WorkerReleaseRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
         async with aclosing(
-            self._job_requests.release(
+            self._workers.release(
                 peer_of(context), request.job_id, request.evidence, request.presentation, checked=request.checked
             )
         ) as answers:
@@ -426,7 +428,7 @@ class WorkersService(rpc.WorkersServicer):
                 yield event
 
     async def Report(self, request: pb.ReportRequest, context: Context) -> pb.ReportResponse:
-        proceed, cancelled = await self._job_requests.report(
+        proceed, cancelled = await self._workers.report(
             peer_of(context),
             request.job_id,
             request.state,
@@ -448,7 +450,7 @@ class WorkersService(rpc.WorkersServicer):
 
     async def AppendLog(self, request: pb.AppendLogRequest, context: Context) -> pb.AppendLogResponse:
         piece = LogPiece(request.piece.signer, request.piece.offset, request.piece.content)
-        await self._job_requests.append_log(peer_of(context), request.job_id, piece)
+        await self._workers.append_log(peer_of(context), request.job_id, piece)
         return pb.AppendLogResponse()
 
     async def Telemetry(self, request: pb.TelemetryRequest, context: Context) -> pb.TelemetryResponse:
@@ -461,7 +463,7 @@ class WorkersService(rpc.WorkersServicer):
         batch = (request.telemetry.statement, request.telemetry.content) if request.HasField("telemetry") else None
         enclosed = Enclosed(dict(request.artifacts), batch, request.passed)
         return job_message(
-            await self._job_requests.complete(
+            await self._workers.complete(
                 peer_of(context), request.job_id, request.statement, error, request.seat, enclosed
             )
         )

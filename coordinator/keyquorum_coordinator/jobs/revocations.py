@@ -167,8 +167,8 @@ class Withdrawals:
         """Take the ledger's list, if it has a higher version than the stored one. Raises ``ROLLBACK`` if ``offered``
         cannot follow that list, and as :class:`Authority`."""
         newest = await self.authority.newest(_TOPIC, sure=sure)
-        version, _ = await self._database.read(_version) or (0, "")
-        if newest is None or int(newest.means) <= version:
+        stored = await self._database.read(_version)
+        if newest is None or (stored is not None and int(newest.means) <= stored[0]):
             return
         if newest.digest != self._unusable:
             await self._take(newest.digest)

@@ -117,7 +117,7 @@ async def test_only_an_open_call_outlasts_a_workloads_token(running, team, monke
     ci = replace(team.delegations[0], actions=(RESULTS,), fingerprint="", issuer="ci", claims={"sub": "repo:a/b"})
     team.delegations, known = [ci], running.server.withdrawals
     monkeypatch.setattr(delegates, "_dates_of", lambda certificate: (0, 1))
-    listed = delegates.Delegates(known.teams, running.config, running.server._trust, known.check_standing, time.time)
+    listed = delegates.Delegates(known.teams, running.config, running.server.trust, known.check_standing, time.time)
     call = guard.Peer("demo", WORKLOAD, delegates._tls_name("alice", ci)), "alice", "/keyquorum.v1.Jobs/Watch"
     assert (await Acting(known.heirs, listed)(*call, is_open=True)).delegation == ci
     with pytest.raises(RefusedError, match="token has expired"):

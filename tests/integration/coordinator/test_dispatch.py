@@ -78,7 +78,7 @@ async def test_one_ready_job_wakes_one_of_many_workers(running: Running, owner: 
 
 @pytest.fixture
 async def limited(tmp_path: Path, committee: FakeCommittee, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("keyquorum_coordinator.server._MAX_CALLS", 2)
+    monkeypatch.setattr("keyquorum_coordinator.server.listener._MAX_CALLS", 2)
     running = await Running.start(tmp_path / "limited", committee)
     yield running
     await running.stop()

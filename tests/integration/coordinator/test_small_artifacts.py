@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_coordinator.api import access
+from keyquorum_coordinator.api import job_requests
 from keyquorum_coordinator.jobs.stored.small import SMALL_BYTES
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.outbox import request_id
@@ -204,15 +204,15 @@ async def test_a_worker_that_came_into_quarantine_while_it_waited_gets_no_job(sc
 async def test_only_the_owner_waits_for_the_outcome_and_only_for_a_moment(scene, monkeypatch):
     end = await scene.until_the_end()
     request = pb.GetOutcomeRequest(job_id=scene.job, small=["result"], wait=True)
-    monkeypatch.setattr(access, "_END_SECONDS", 0.01)
+    monkeypatch.setattr(job_requests, "_END_SECONDS", 0.01)
     assert (await refusal(scene.alice.jobs.GetOutcome(request))).reason is Reason.STATE
-    monkeypatch.setattr(access, "_END_SECONDS", 600)
+    monkeypatch.setattr(job_requests, "_END_SECONDS", 600)
     assert (await refusal(scene.running.caller("owner", "bob").jobs.GetOutcome(request))).reason is Reason.NOT_FOUND
     waiting = scene.alice.jobs.GetOutcome(request, timeout=60)
     async with asyncio.timeout(60):
         while not scene.running.server.job_requests._awaited_ends:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-    monkeypatch.setattr(access, "_MOST_ENDS", 1)
+    monkeypatch.setattr(job_requests, "_MOST_ENDS", 1)
     assert (await refusal(scene.alice.jobs.GetOutcome(request))).reason is Reason.STATE
     await scene.teller.caller.workers.Complete(end)
     assert (await waiting).artifacts["result"] == OUTPUT["result"]

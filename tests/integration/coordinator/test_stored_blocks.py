@@ -95,7 +95,7 @@ async def running(tmp_path, committee, bucket):
 async def unfinish(running):
     """The push has not written its list yet."""
     await running.server.database.write(partial(catalogue.mark, HEADER.digest, False))
-    await asyncio.to_thread(running.server._objects.clear, f"data/{HEADER.digest}/2")
+    await asyncio.to_thread(running.server.objects.clear, f"data/{HEADER.digest}/2")
 
 
 async def test_blocks_go_directly_or_else_through_the_coordinator(running, alice, bucket):

@@ -139,14 +139,14 @@ async def test_the_copy_of_a_header_from_release_3_is_entered(scene, moved, tmp_
     await _destroy(scene, 2)
     for statement in (earlier if entry == "earlier" else delete(DataSetRow), delete(RecordRow)):
         await server.database.write(lambda session, each=statement: session.execute(each))
-    server._objects.put(f"headers/{moved.digest}/3", header.encoded)
+    server.objects.put(f"headers/{moved.digest}/3", header.encoded)
     await restart(scene, database_of(scene.running), lambda: shutil.rmtree(store / "records"))
     async with connect(scene) as alice:
         if entry == "none":
             assert (await alice.data_push(tmp_path / "d.kqs")).epoch == 3
         assert await opened(connect(scene), tmp_path) == "x"
         await alice.data_remove("d")
-    assert not scene.running.server._objects.paths("headers")
+    assert not scene.running.server.objects.paths("headers")
 
 
 async def test_a_tls_key_gets_no_url_to_overwrite_a_whole_data_set(scene, moved, monkeypatch):

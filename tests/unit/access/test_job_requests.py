@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_coordinator.api.access import Enclosed, Submission
+from keyquorum_coordinator.api.job_requests import Submission
+from keyquorum_coordinator.api.worker_requests import Enclosed, WorkerRequests
 from keyquorum_coordinator.custodians import advice
 from keyquorum_core.changes.delegations import ACTIONS, Delegation
 from keyquorum_core.crypto.delegate import Delegate
@@ -132,9 +133,9 @@ async def test_a_delegate_submits_only_what_it_or_its_team_has_signed(requests):
 
 async def test_a_delegate_opens_and_fills_only_its_own_jobs(requests):
     own, teams = await submit(requests, bob(), delegated()), await submit(requests, ALICE, TEAM.manifest()[1])
-    assert await requests.may_upload(bob(), own, "bundle")
+    assert await requests.access.may_upload(bob(), own, "bundle")
     with refusal(*ONLY_THE_TEAM):
-        await requests.may_upload(bob(), teams, "bundle")
+        await requests.access.may_upload(bob(), teams, "bundle")
     with refusal(*ONLY_THE_TEAM):
         await first_of(requests.open(bob(), teams))
 
@@ -161,16 +162,16 @@ async def test_a_worker_ends_its_job_once_and_only_in_a_proper_way(running, requ
     statement, job = (await scene.until_the_end()).statement, scene.job
     held = sign_result(replace(ResultStatement.peek(statement), reason=HELD), scene.teller.worker.identity)
     with refusal(Reason.MALFORMED, "the request has neither a statement nor an error"):
-        await requests.complete(WORKER, job, b"", None)
+        await WorkerRequests(requests).complete(WORKER, job, b"", None)
     with refusal(Reason.ARTIFACT, "a result that is held for review must be uploaded"):
-        await requests.complete(WORKER, job, held, None, enclosed=Enclosed(OUTPUT))
-    assert (await requests.complete(WORKER, job, statement, None, enclosed=Enclosed(OUTPUT))).state == "completed"
+        await WorkerRequests(requests).complete(WORKER, job, held, None, enclosed=Enclosed(OUTPUT))
+    assert (await WorkerRequests(requests).complete(WORKER, job, statement, None, enclosed=Enclosed(OUTPUT))).state == "completed"
     with refusal(Reason.ROLE, f"worker w1 does not hold job {job}"):
-        await requests.complete(WORKER, job, held, None, enclosed=Enclosed(OUTPUT))
+        await WorkerRequests(requests).complete(WORKER, job, held, None, enclosed=Enclosed(OUTPUT))
 
 
 async def test_a_worker_without_a_rank_gives_no_statement(requests):
     job, manifest = TEAM.manifest(options=JobOptions(nodes=2))
     await requests.jobs.submit(new_job(job, manifest))
     with refusal(Reason.ROLE, f"worker w1 has no rank in the present attempt of job {job}"):
-        await requests.complete(WORKER, job, b"statement", None)
+        await WorkerRequests(requests).complete(WORKER, job, b"statement", None)

@@ -39,7 +39,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.job.statements import Opening
 from keyquorum_core.leaves.types import JobSubmitted
 
-__all__ = ["Also", "JobStore", "NewJob", "load_job"]
+__all__ = ["all_of", "Also", "JobStore", "NewJob", "load_job"]
 
 MAX_EVENTS_PER_READ = 200
 _MAX_COUNTED = 10_000
@@ -636,3 +636,15 @@ def _steps(passed: Sequence[str]) -> list[tuple[JobState, str]]:
     if len(passed) > len(_REPORTED):
         raise StateError(Reason.STATE, "too many states", expected=f"at most {len(_REPORTED)}", actual=len(passed))
     return [_step(each) for each in passed]
+
+
+def all_of(*works: Also | None) -> Also:
+    """Does these in one transaction."""
+
+    def work(session: Session) -> None:
+        for each in filter(None, works):
+            each(session)
+
+    return work
+
+

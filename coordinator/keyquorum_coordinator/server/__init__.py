@@ -1,0 +1,13 @@
+"""``keyquorum-coordinator serve``. All files are checked before the coordinator listens.
+
+- ``lock``: the lock of the folder
+- ``parts``: builds the parts, and connects them
+- ``listener``: the gRPC server and its services
+- ``upkeep``: the work in the background
+- ``running``: starts and stops all of these
+"""
+
+from keyquorum_coordinator.server.lock import lock_folder
+from keyquorum_coordinator.server.running import CoordinatorServer, serve
+
+__all__ = ["CoordinatorServer", "lock_folder", "serve"]

@@ -1,0 +1,408 @@
+"""Builds the parts of a coordinator from its folder, and connects them. Nothing listens or runs yet."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import json
+import os
+import signal
+import time
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from pathlib import Path
+from typing import IO
+
+import grpc
+import grpc.aio
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection
+
+from keyquorum_coordinator import __version__, migrations
+from keyquorum_coordinator.api.job_requests import JobRequests
+from keyquorum_coordinator.api.acting import Acting
+from keyquorum_coordinator.api.agents import AGENT_ROLES, AgentsService
+from keyquorum_coordinator.api.call_limits import CallLimits
+from keyquorum_coordinator.api.certificate_watch import CertificateWatch
+from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
+from keyquorum_coordinator.api.certificates import Callers, CertificatesService
+from keyquorum_coordinator.api.changes import CHANGE_ROLES, ChangesService
+from keyquorum_coordinator.api.cluster_status import StatusReporter
+from keyquorum_coordinator.api.collateral import CollateralService
+from keyquorum_coordinator.api.data_notices import DataNoticesService
+from keyquorum_coordinator.api.data_store import DataStoreService
+from keyquorum_coordinator.api.delegates import Delegates, listen
+from keyquorum_coordinator.api.outlook import OutlookAsker
+from keyquorum_coordinator.api.reviews import REVIEW_ROLES, ReviewsService
+from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
+from keyquorum_coordinator.api.services import (
+    READING,
+    ROLES,
+    ArtifactsService,
+    ClusterService,
+    JobsService,
+    KeysService,
+    RevocationsService,
+    WorkersService,
+)
+from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
+from keyquorum_coordinator.backup.folder import keep_copy
+from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
+from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
+from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
+from keyquorum_coordinator.custodians.clock import QuorumClock
+from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data import kept_headers
+from keyquorum_coordinator.drills import store as drill_store
+from keyquorum_coordinator.drills.engine import Circumstances, Drills
+from keyquorum_coordinator.drills.identity import load_drill_key
+from keyquorum_coordinator.drills.schedule import Schedule
+from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
+from keyquorum_coordinator.drills.service import DrillsService, kind_messages
+from keyquorum_coordinator.jobs import ended
+from keyquorum_coordinator.jobs.dispatching.quarantine import WorkerQuarantine
+from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
+from keyquorum_coordinator.jobs.releasing.denials import Denials
+from keyquorum_coordinator.jobs.releasing.releases import Releases
+from keyquorum_coordinator.jobs.releasing.subjects import Subjects
+from keyquorum_coordinator.jobs.retention import Retention
+from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
+from keyquorum_coordinator.jobs.stored.storage_health import ARTIFACTS, DATABASE, StorageHealth
+from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.jobs.telemetry import TelemetryStore
+from keyquorum_coordinator.keys.epochs import KnownEpochs
+from keyquorum_coordinator.keys.quorums import CertifiedEpochs
+from keyquorum_coordinator.keys.sealing_keys import SealingKeys
+from keyquorum_coordinator.ledger.announcements import Announcements
+from keyquorum_coordinator.ledger.authority import Authority
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
+from keyquorum_coordinator.ledger.folder import enter_folder
+from keyquorum_coordinator.ledger.http import LedgerReader
+from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
+from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
+from keyquorum_coordinator.ledger.restoring.newest_file import is_from_backup, keep_newest
+from keyquorum_coordinator.ledger.restoring.recovery import Recovery
+from keyquorum_coordinator.ledger.restoring.succeeding import begin_as_successor
+from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.ledger.setup import check_log_key, open_log
+from keyquorum_coordinator.ledger.team_ends import TeamEnds
+from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
+from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
+from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
+from keyquorum_coordinator.legacy.unrecorded_changes import note_first_start
+from keyquorum_coordinator.metrics import Metrics
+from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
+from keyquorum_coordinator.rebuilding.checks import RecordChecks
+from keyquorum_coordinator.storage.block_listener import BlockListener
+from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.index.records import Records
+from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
+from keyquorum_coordinator.storage.rosters import previous_roster
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.leaves.types import RosterInUse
+from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
+from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
+from keyquorum_protos.v1.changes_pb2_grpc import add_ChangesServicer_to_server
+from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralServicer_to_server
+from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to_server
+from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_server
+from keyquorum_protos.v1.reviews_pb2_grpc import add_ReviewsServicer_to_server
+from keyquorum_protos.v1.services_pb2_grpc import add_ServicesServicer_to_server
+from keyquorum_protos.v1.tunnels_pb2_grpc import add_TunnelsServicer_to_server
+from keyquorum_runtime.rpc.dispatch import one_queue
+from keyquorum_runtime.rpc.guard import Guard, Peer
+from keyquorum_runtime.system.logs import logger, report
+from keyquorum_runtime.system.loops import keep_running
+from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
+from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.waiting import end_tasks
+
+from keyquorum_coordinator.server.lock import lock_folder
+
+__all__ = ["SERVICES", "Parts"]
+
+SERVICES = tuple(
+    f"keyquorum.v1.{name}" for name in ("Cluster", "Keys", "Jobs", "Artifacts", "Workers", "Revocations", "Drills")
+)
+"""The services whose health is reported."""
+_ANSWER_LEAVES = 0.05  # seconds
+
+
+class Parts:
+    """Tests can replace ``objects`` and ``clock``; no quorum corrects their clock."""
+
+    def __init__(
+        self,
+        config: CoordinatorConfig,
+        trust: Trust,
+        *,
+        clock: Callable[[], float] | None = None,
+        objects: ObjectStorage | None = None,
+    ) -> None:
+        self.config = config
+        self.trust = trust
+        self.metrics = Metrics()
+        self.is_clock_corrected = clock is None
+        self.clock = clock = QuorumClock(clock or time.time)
+        self.health = health.aio.HealthServicer()
+        self._tasks: list[asyncio.Task[None]] = []
+        # Several coordinators can use one folder if none of their databases is a file in it.
+        databases = config.database_url, config.ledger_database_url, config.ledger_checkpoint_url
+        self._lock = lock_folder(config.directory, shared=all(each.startswith("postgresql") for each in databases))
+        try:
+            engine = make_engine(config.database_url)
+            migrations.upgrade(engine)
+            self.database = Database(engine)
+            store = self.objects = objects or open_objects(config.store_place)
+            log = open_log(config, clock=clock, unconfirmed=True)
+            check_log_key(log.keys, trust.roster.log_key)
+            drill_key = load_drill_key(config.directory)
+            previous = previous_roster(self.database, trust.roster)
+            policy = CoordinatorPolicy(
+                config, trust.roster.quorum_of(), self.database, clock=clock, cluster_id=trust.roster.cluster_id
+            )
+        except BaseException:
+            self._lock.close()
+            raise
+        self.sequencer = Sequencer(log, batch_window=self._batch_window, on_batch=self._batched)
+        self.fanout = Fanout(
+            trust.roster,
+            trust.tls,
+            accepted=AcceptedCertificates(trust.roster, previous),
+            deadline=config.release_deadline,
+            max_releases=config.max_releases,
+            clock=clock,
+            on_latency=lambda custodian, seconds: self.metrics.custodian_seconds.labels(custodian).observe(seconds),
+        )
+        if self.is_clock_corrected:
+            self.clock.listen_to(self.fanout)
+        self.outbox = Outbox(self.database, self.sequencer)
+        self.denials = Denials(self.outbox, clock=clock)
+        self.cosignatures = Cosignatures(trust.roster.log_trust(), self.database)
+        self.records = Records(self.database, store, trust.roster.cluster_id)
+        contents = Contents(self.database, self.fanout, clock, self.records)
+        self.witnesses = Witnesses(
+            self.sequencer,
+            self.fanout,
+            cosignatures=self.cosignatures,
+            contents=contents,
+            clock=clock,
+            interval=config.cosign_interval,
+        )
+        for link in self.fanout.links.values():  # a new or returning custodian needs the ledger at once
+            link.on_stream = self.witnesses.poke
+        self.changes = Changes(self.sequencer, self.witnesses, self.fanout, contents, clock)
+        self.confirmation = Confirmation(
+            log,
+            self.sequencer,
+            self.fanout,
+            Recovery(log, partial(find_request_ids, self.database)),
+            pass_on=self.witnesses.update_restored,
+            on_change=self._say_health,
+            keep=partial(keep_newest, config.directory),
+            is_from_backup=is_from_backup(config.directory),
+        )
+        self.ledger_reader = LedgerReader(self.sequencer, self.cosignatures, DecidedRosters(self.changes, trust.roster))
+        self.independent = IndependentWitnesses(
+            trust.roster.independent,
+            self.sequencer,
+            self.cosignatures,
+            interval=config.witness_interval,
+            clock=clock,
+        )
+        self.witnesses.ask_independent = self.independent.hurry
+        self.jobs = JobStore(
+            self.database,
+            clock=clock,
+            worker_timeout=config.worker_timeout,
+            max_open_jobs_per_owner=config.max_open_jobs_per_owner,
+            on_leaf=lambda: self.outbox.wake(),
+        )
+        self.quarantine = WorkerQuarantine(
+            self.database,
+            self.jobs,
+            self.fanout.quorum,
+            clock=clock,
+            on_entry=self.metrics.quarantined.inc,
+            on_leaf=self.outbox.wake,
+        )
+        self.authority = Authority(self.database, self.sequencer, self.changes, trust.roster.cluster_id, ended.follow)
+        self.withdrawals = Withdrawals(
+            self.database,
+            self.fanout,
+            self.jobs,
+            trust.roster,
+            self.changes,
+            self.authority,
+            clock=clock,
+            on_leaf=self.outbox.wake,
+        )
+        self.catching_up = CatchingUp(
+            self.database,
+            store,
+            self.records,
+            RecordChecks(self.fanout, self.database, self.authority, policy, self.withdrawals.check_sealer),
+            self.sequencer,
+            self.authority,
+            clock=clock,
+            on_change=self._caught_up,
+        )
+        self.artifacts = ArtifactStore(
+            self.database,
+            store,
+            clock=clock,
+            on_bytes=lambda direction, count: self.metrics.artifact_bytes.labels(direction).inc(count),
+        )
+        self.storage = StorageHealth(self.database, self.artifacts, self._say_health)
+        self.collateral = CollateralService(self.database, self.fanout, self.metrics.registry, clock)
+        self.callers = Callers(config, clock)
+        self.certificates = CertificateWatch(config, trust, self.callers, self.metrics.certificate_expires, clock)
+        self.ceremonies = Ceremonies(
+            self.database,
+            self.fanout,
+            clock=clock,
+            on_end=self._ceremony_ended,
+            spared=self._drilled,
+            changes=self.changes,
+        )
+        self.tending = Tending(self.database, self.fanout, self.ceremonies, clock=clock, spared=self._not_due)
+        self.certified = CertifiedEpochs(self.database)
+        self.sealing_keys = SealingKeys(self.database, self.fanout, trust.roster_envelope, clock)
+        self.drills = Drills(
+            Circumstances(
+                name=config.name,
+                keys=drill_key,
+                settings=config.drills,
+                tls=trust.tls,
+                database=self.database,
+                fanout=self.fanout,
+                sequencer=self.sequencer,
+                witnesses=self.witnesses,
+                jobs=self.jobs,
+                ceremonies=self.ceremonies,
+                certified=self.certified,
+                withdrawals=self.withdrawals,
+                outbox=self.outbox,
+                decide=policy.check_submission,
+                classifications=policy.classifications,
+                clock=clock,
+            )
+        )
+        self.status_reporter = StatusReporter(
+            self.fanout,
+            self.ceremonies,
+            self.certified,
+            self.sequencer,
+            trust.roster_envelope,
+            independent=self.independent,
+            drills=partial(kind_messages, self.drills),
+            unconfirmed_jobs=self.jobs.unconfirmed,
+            storage_problems=self._storage_problems,
+            database=self.database,
+            policy=policy,
+            certificates=self.certificates,
+            teams=TeamEnds(self.withdrawals.teams, self.database, clock),
+            clock=clock,
+        )
+        self.outlook = OutlookAsker(Subjects(self.database, clock), self.fanout, self.changes)
+        self.releases = Releases(
+            self.fanout,
+            self.sequencer,
+            self.witnesses,
+            self.jobs,
+            self.database,
+            self.certified,
+            clock=clock,
+            on_release=self.metrics.released,
+        )
+        self.job_requests = JobRequests(
+            jobs=self.jobs,
+            artifacts=self.artifacts,
+            records=self.records,
+            releases=self.releases,
+            retention=Retention(
+                self.jobs,
+                self.artifacts,
+                self.outbox,
+                self.sequencer,
+                days=config.job_retention_days,
+                clock=self.clock.earliest,
+            ),
+            ceremonies=self.ceremonies,
+            certified=self.certified,
+            epochs=KnownEpochs(self.database, self.fanout.links),
+            fanout=self.fanout,
+            outbox=self.outbox,
+            changes=self.changes,
+            denials=self.denials,
+            quarantine=self.quarantine,
+            telemetry=TelemetryStore(
+                self.database, self.jobs, self.releases, self.sequencer, clock=clock, on_leaf=self.outbox.wake
+            ),
+            withdrawals=self.withdrawals,
+            policy=policy,
+            roster_envelope=trust.roster_envelope,
+            max_artifact_mib=config.max_artifact_mib,
+            clock=clock,
+        )
+
+    async def _drilled(self) -> Collection[str]:
+        return await self.database.read(drill_store.drilled)
+
+    async def _not_due(self) -> Collection[str]:
+        """The keys that their schedule must neither rotate nor erase now."""
+        if self.clock.error() or not self.records.is_current:  # an old database lacks the jobs that need an epoch
+            return {epoch.key_id for epoch in await self.ceremonies.keys()}
+        return await self._drilled()
+
+    async def _storage_problems(self) -> dict[str, str]:
+        return self.storage.problems | await self.catching_up.problems()
+
+    def _caught_up(self) -> None:
+        """The database may have got jobs that are ready, and leaves."""
+        self.outbox.wake()
+        self.job_requests.dispatcher.wake()
+
+    def _batch_window(self) -> float:
+        return max(self.config.ledger_batch_ms / 1000, self.witnesses.patience())
+
+    def _batched(self, count: int, seconds: float) -> None:
+        self.metrics.ledger_batch(count, seconds)
+        self.witnesses.poke()
+
+    def _say_health(self) -> None:
+        self._tasks.append(asyncio.create_task(self.set_health()))
+
+    async def set_health(self) -> None:
+        """Report which services are ready. The one that shows the status always is."""
+        states = health_pb2.HealthCheckResponse
+        writes = self.confirmation.problem is None and DATABASE not in self.storage.problems
+        ready = dict.fromkeys(("", *SERVICES), writes) | {"keyquorum.v1.Cluster": True}
+        ready["keyquorum.v1.Artifacts"] &= ARTIFACTS not in self.storage.problems
+        for name, serves in ready.items():
+            await self.health.set(name, states.SERVING if serves else states.NOT_SERVING)
+
+    def _ceremony_ended(self, leaves_work: bool) -> None:
+        # The caller's answer goes first. If the process ends meanwhile, the next start does this work.
+        later = asyncio.get_running_loop().call_later
+        later(_ANSWER_LEAVES, self._report_ceremonies)
+        self.tending.notices.changed()
+        if leaves_work:  # a round reads all epochs, and would slow down the next rotation
+            later(_ANSWER_LEAVES, self.tending.wake)
+        self.sealing_keys.wake()
+
+    def _report_ceremonies(self) -> None:
+        """Ceremonies that follow each other share a checkpoint for their reports. These leaves decide nothing."""
+        if self.ceremonies.running:
+            self.outbox.tidy_soon()
+        else:
+            self.outbox.wake()
+

@@ -1,0 +1,281 @@
+"""Starts and stops a coordinator."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import json
+import os
+import signal
+import time
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from pathlib import Path
+from typing import IO
+
+import grpc
+import grpc.aio
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection
+
+from keyquorum_coordinator import __version__, migrations
+from keyquorum_coordinator.api.job_requests import JobRequests
+from keyquorum_coordinator.api.acting import Acting
+from keyquorum_coordinator.api.agents import AGENT_ROLES, AgentsService
+from keyquorum_coordinator.api.call_limits import CallLimits
+from keyquorum_coordinator.api.certificate_watch import CertificateWatch
+from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
+from keyquorum_coordinator.api.certificates import Callers, CertificatesService
+from keyquorum_coordinator.api.changes import CHANGE_ROLES, ChangesService
+from keyquorum_coordinator.api.cluster_status import StatusReporter
+from keyquorum_coordinator.api.collateral import CollateralService
+from keyquorum_coordinator.api.data_notices import DataNoticesService
+from keyquorum_coordinator.api.data_store import DataStoreService
+from keyquorum_coordinator.api.delegates import Delegates, listen
+from keyquorum_coordinator.api.outlook import OutlookAsker
+from keyquorum_coordinator.api.reviews import REVIEW_ROLES, ReviewsService
+from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
+from keyquorum_coordinator.api.services import (
+    READING,
+    ROLES,
+    ArtifactsService,
+    ClusterService,
+    JobsService,
+    KeysService,
+    RevocationsService,
+    WorkersService,
+)
+from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
+from keyquorum_coordinator.backup.folder import keep_copy
+from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
+from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
+from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
+from keyquorum_coordinator.custodians.clock import QuorumClock
+from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data import kept_headers
+from keyquorum_coordinator.drills import store as drill_store
+from keyquorum_coordinator.drills.engine import Circumstances, Drills
+from keyquorum_coordinator.drills.identity import load_drill_key
+from keyquorum_coordinator.drills.schedule import Schedule
+from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
+from keyquorum_coordinator.drills.service import DrillsService, kind_messages
+from keyquorum_coordinator.jobs import ended
+from keyquorum_coordinator.jobs.dispatching.quarantine import WorkerQuarantine
+from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
+from keyquorum_coordinator.jobs.releasing.denials import Denials
+from keyquorum_coordinator.jobs.releasing.releases import Releases
+from keyquorum_coordinator.jobs.releasing.subjects import Subjects
+from keyquorum_coordinator.jobs.retention import Retention
+from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
+from keyquorum_coordinator.jobs.stored.storage_health import ARTIFACTS, DATABASE, StorageHealth
+from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.jobs.telemetry import TelemetryStore
+from keyquorum_coordinator.keys.epochs import KnownEpochs
+from keyquorum_coordinator.keys.quorums import CertifiedEpochs
+from keyquorum_coordinator.keys.sealing_keys import SealingKeys
+from keyquorum_coordinator.ledger.announcements import Announcements
+from keyquorum_coordinator.ledger.authority import Authority
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
+from keyquorum_coordinator.ledger.folder import enter_folder
+from keyquorum_coordinator.ledger.http import LedgerReader
+from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
+from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
+from keyquorum_coordinator.ledger.restoring.newest_file import is_from_backup, keep_newest
+from keyquorum_coordinator.ledger.restoring.recovery import Recovery
+from keyquorum_coordinator.ledger.restoring.succeeding import begin_as_successor
+from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.ledger.setup import check_log_key, open_log
+from keyquorum_coordinator.ledger.team_ends import TeamEnds
+from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
+from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
+from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
+from keyquorum_coordinator.legacy.unrecorded_changes import note_first_start
+from keyquorum_coordinator.metrics import Metrics
+from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
+from keyquorum_coordinator.rebuilding.checks import RecordChecks
+from keyquorum_coordinator.storage.block_listener import BlockListener
+from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.index.records import Records
+from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
+from keyquorum_coordinator.storage.rosters import previous_roster
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.leaves.types import RosterInUse
+from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
+from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
+from keyquorum_protos.v1.changes_pb2_grpc import add_ChangesServicer_to_server
+from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralServicer_to_server
+from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to_server
+from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_server
+from keyquorum_protos.v1.reviews_pb2_grpc import add_ReviewsServicer_to_server
+from keyquorum_protos.v1.services_pb2_grpc import add_ServicesServicer_to_server
+from keyquorum_protos.v1.tunnels_pb2_grpc import add_TunnelsServicer_to_server
+from keyquorum_runtime.rpc.dispatch import one_queue
+from keyquorum_runtime.rpc.guard import Guard, Peer
+from keyquorum_runtime.system.logs import logger, report
+from keyquorum_runtime.system.loops import keep_running
+from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
+from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.waiting import end_tasks
+
+from keyquorum_coordinator.server.listener import call_limits, open_listener
+from keyquorum_coordinator.server.parts import Parts
+from keyquorum_coordinator.server.upkeep import loops
+
+__all__ = ["CoordinatorServer", "serve"]
+
+_log = logger()
+
+
+class CoordinatorServer(Parts):
+    """A coordinator that can listen and serve."""
+
+    def __init__(
+        self,
+        config: CoordinatorConfig,
+        trust: Trust,
+        *,
+        clock: Callable[[], float] | None = None,
+        objects: ObjectStorage | None = None,
+    ) -> None:
+        super().__init__(config, trust, clock=clock, objects=objects)
+        self.address = ""
+        self.metrics_address = ""
+        self.ledger_url = ""
+        self.workloads_address = ""
+        self._limits = call_limits(self)
+        self._server: grpc.aio.Server | None = None
+        self._logins: grpc.aio.Server | None = None
+        self._blocks: BlockListener | None = None
+
+    async def start(self) -> None:
+        """Start to listen and to serve. Raises :class:`UnavailableError` if an address can't be used."""
+        withdrawals = self.withdrawals
+        delegates = Delegates(withdrawals.teams, self.config, self.trust, withdrawals.check_standing, self.clock)
+        await self.set_health()
+        server, port = open_listener(self, delegates, self._limits)
+        if self.config.workloads_listen:
+            self._logins, login_port = listen(delegates, self.config.workloads_listen, self.trust)
+            self.workloads_address = f"{self.config.workloads_listen.rpartition(':')[0]}:{login_port}"
+        objects, blocks_at = self.objects, self.config.blocks_listen
+        if blocks_at and isinstance(objects, Objects) and objects.folder is not None:  # other stores sign their URLs
+            self._blocks = BlockListener(objects, objects.folder, blocks_at, self.config.blocks_url, self.clock)
+        if self.config.metrics_listen:
+            self.metrics_address = self.metrics.serve(self.config.metrics_listen)
+        self.metrics.track_queue(self.job_requests.dispatcher)
+        self.metrics.track_ledger(lambda: self.sequencer.latest)
+        self.metrics.track_cosignatures(self.cosignatures.newest, self.fanout.roster)
+        self.metrics.track(self.fanout, lambda: self.database.run_read(self.jobs.count_by_state))
+        self.metrics.track_drills(lambda: self.database.run_read(drill_store.kinds), self.clock)
+        if self.config.ledger_listen:
+            self.ledger_url = await self.ledger_reader.start(self.config.ledger_listen, *self.config.ledger_tls)
+        await asyncio.to_thread(self.cosignatures.load, int(self.clock()))
+        await self.database.write(partial(note_first_start, self.config.name))
+        await self.catching_up.note_position()
+        self.fanout.tunnels.arrived = lambda custodian: self.fanout.links[custodian].heard()
+        self.fanout.tunnels.start()
+        await self.fanout.start()
+        self._server = server
+        await server.start()
+        if self._logins is not None:
+            await self._logins.start()
+        self.address = f"{self.config.listen.rpartition(':')[0]}:{port}"
+        self._tasks = [asyncio.create_task(loop) for loop in loops(self)]
+
+    async def stop(self, grace: float) -> None:
+        """Stop accepting calls, tell waiting callers to try again, give other calls ``grace`` seconds, and close
+        all."""
+        self.job_requests.stopping.set()
+        await self.drills.close()
+        await self.outlook.close()
+        await self.status_reporter.teams.close()
+        await self.health.enter_graceful_shutdown()
+        if self._logins is not None:
+            await self._logins.stop(0)
+        if self._blocks is not None:
+            await asyncio.to_thread(self._blocks.stop)
+        if self._server is not None:
+            stopping = asyncio.create_task(self._server.stop(grace))
+            # Running calls still need the tunnels, which never end by themselves.
+            while self._limits.running(but=CARRY) and not stopping.done():
+                await asyncio.wait([stopping], timeout=0.05)
+            self.fanout.tunnels.close()
+            await stopping
+        self.fanout.tunnels.close()
+        await end_tasks(self._tasks)
+        await self.authority.close()
+        await self.tending.close()
+        await self.ceremonies.close()
+        await self.witnesses.finish()
+        await self.fanout.close()
+        await self.releases.settled()
+        await self.denials.settled()
+        await self.quarantine.settled()
+        await self.ledger_reader.stop()
+        await self.sequencer.close()
+        await asyncio.to_thread(self.metrics.close)
+        await asyncio.to_thread(self.database.close)
+        self._lock.close()
+
+
+_Task = Callable[[CoordinatorServer], Awaitable[None]]
+
+
+async def serve(directory: Path, *beside: _Task, prepare: _Task | None = None) -> bool:
+    """Serve until SIGTERM or SIGINT (returns False), or until the caller must serve again (returns True).
+
+    That is when one of the tasks ``beside`` ends, or when SIGHUP finds a changed configuration. ``prepare`` runs first.
+    Prints one line of JSON on standard output when the coordinator is ready."""
+    config = load_config(directory)
+    server = CoordinatorServer(config, load_trust(config, int(time.time())))
+    stop = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    watch, changed = ConfigWatch(directory / CONFIG_NAME), asyncio.Event()
+
+    def reload() -> None:
+        server.certificates.look()
+        if watch.must_reload(lambda: load_trust(load_config(directory), int(time.time()))):
+            changed.set()
+
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, reload)
+    try:
+        if prepare is not None:
+            await prepare(server)
+        await server.start()
+        print(
+            json.dumps(
+                {
+                    "ready": True,
+                    "name": config.name,
+                    "cluster": config.cluster,
+                    "address": server.address,
+                    "metrics": server.metrics_address,
+                    "ledger": server.ledger_url,
+                    "workloads": server.workloads_address,
+                    "pid": os.getpid(),
+                    "version": __version__,
+                }
+            ),
+            flush=True,
+        )
+        _log.info("serving", name=config.name, cluster=config.cluster, address=server.address)
+        notify_ready(f"serving at {server.address}")
+        ends = stop.wait(), changed.wait(), *(task(server) for task in beside)
+        tasks = [asyncio.ensure_future(each) for each in ends]
+        ended, running = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for each in running:
+            each.cancel()
+        ended.pop().result()
+        _log.info("stopping", grace=config.shutdown_grace)
+    finally:
+        await server.stop(config.shutdown_grace)
+    _log.info("stopped")
+    return not stop.is_set()
