@@ -20,6 +20,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.backup.unproven import RETURN, withdraw_question
 from keyquorum_custodian.keystore.restore_state import Mark
 from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.trust.approvals import APPROVED, REJECTED, Approvals
 from keyquorum_custodian.trust.replacements import have_stopped, seeds_for
@@ -62,7 +63,7 @@ class JointReturn:
     """``before`` is :func:`roster_of_loss`, and ``roster`` the installed one. Used from the keystore's thread."""
 
     def __init__(
-        self, me: str, before: Roster, roster: Roster, keystore: Keystore, approvals: Approvals, witness: Witness
+        self, me: str, before: Roster, roster: Roster, keystore: Keystore, approvals: Approvals, witness: Witness, changes: Changes
     ) -> None:
         self._me = me
         self._before = before
@@ -70,6 +71,7 @@ class JointReturn:
         self._keystore = keystore
         self._approvals = approvals
         self._witness = witness
+        self._changes = changes
         present = {custodian.identity for custodian in roster.custodians}
         self.peers = frozenset(each.id for each in before.custodians if each.identity not in present) - {me}
         """The other custodians whose keys have left the roster since then."""
@@ -138,7 +140,8 @@ class JointReturn:
     def _cosigned_at(self, note: bytes, now: int, *, may_be_smaller: bool) -> int:
         """When a quorum of the old keys cosigned the accepted tree, or 0.
 
-        A coordinator that has only a smaller one has lost leaves, unless a survivor has gone on without a quorum."""
+        The last releases of a busy cluster are not cosigned yet. But a coordinator that lacks the cosignatures of a
+        change has lost leaves, unless a survivor has gone on without a quorum."""
         trust = self._before.log_trust()
         if trust is None or log_name(trust.log) != self._witness.log:
             return 0
@@ -146,9 +149,15 @@ class JointReturn:
             signed = trust.open(note)
             tree = signed.checkpoint
             is_accepted = (tree.size, tree.root) == (self._witness.size, self._witness.root)
-            if is_accepted or (may_be_smaller and tree.size < self._witness.size):
+            if is_accepted or (tree.size < self._witness.size and (may_be_smaller or self._has_all_changes(tree.size))):
                 return trust.judge(signed, trust.look(signed, now=now), now=now).quorum_time
         return 0
+
+    def _has_all_changes(self, size: int) -> bool:
+        """Whether the first leaves of the accepted tree have all its changes."""
+        reader = self._witness.follower
+        has_read_all = reader is not None and reader.read >= self._witness.size
+        return has_read_all and self._changes.before(size)[0] == self._changes.history
 
     def _restore_lines(self, mark: Mark) -> Sequence[str]:
         row = self._keystore.approval_of(mark.request_id, mark.statement)

@@ -69,6 +69,9 @@ class Tail:
 class Follower(Protocol):
     """The reader of the log's leaves (:mod:`keyquorum_custodian.ledger.reader`)."""
 
+    @property
+    def read(self) -> int: ...
+
     def follow(self, tail: Tail, size: int, root: bytes) -> None: ...
 
     def root_of(self, size: int, tail: Tail | None) -> bytes | None: ...

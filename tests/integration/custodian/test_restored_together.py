@@ -145,6 +145,18 @@ def test_only_the_old_cosignatures_on_the_longest_ledger_show_that_it_is_whole(s
 
 
 @pytest.mark.quick
+@pytest.mark.parametrize("has_change", [False, True])
+def test_only_a_change_after_the_last_cosignatures_means_missing_history(scene, has_change):
+    committee = scene.committee
+    grant = listed(scene)
+    early = committee.ledger.cosigned().encode()
+    scene.node.gate.release(scene.request(grant=listed(scene) if has_change else grant))
+    restore(committee, back_up(committee))
+    vouch(committee)
+    assert ("HISTORY IS MISSING" in question(committee, ME, early)) == has_change
+
+
+@pytest.mark.quick
 def test_missing_history_ends_earlier_grants_also_after_the_next_restore(scene):
     committee = scene.committee
     grant = listed(scene)
