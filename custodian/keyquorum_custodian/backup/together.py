@@ -29,6 +29,8 @@ from keyquorum_runtime.timestamps import moment
 __all__ = ["JointReturn", "roster_of_loss"]
 
 _NAMED_EPOCHS: Final = 20
+_COSIGNING_SECONDS: Final = 60
+"""A running coordinator has a change cosigned within this time."""
 _IF_WHOLE: Final = (
     "! If the cluster has worked after that time, reject this. You are then asked about a return with missing history."
 )
@@ -140,24 +142,24 @@ class JointReturn:
     def _cosigned_at(self, note: bytes, now: int, *, may_be_smaller: bool) -> int:
         """When a quorum of the old keys cosigned the accepted tree, or 0.
 
-        The last releases of a busy cluster are not cosigned yet. But a coordinator that lacks the cosignatures of a
-        change has lost leaves, unless a survivor has gone on without a quorum."""
+        The last leaves of a busy cluster are not cosigned yet. But a coordinator whose cosignatures end long before
+        the last change has lost leaves, unless a survivor has gone on without a quorum."""
         trust = self._before.log_trust()
         if trust is None or log_name(trust.log) != self._witness.log:
             return 0
         with contextlib.suppress(KeyquorumError):
             signed = trust.open(note)
             tree = signed.checkpoint
+            date = trust.judge(signed, trust.look(signed, now=now), now=now).quorum_time
             is_accepted = (tree.size, tree.root) == (self._witness.size, self._witness.root)
-            if is_accepted or (tree.size < self._witness.size and (may_be_smaller or self._has_all_changes(tree.size))):
-                return trust.judge(signed, trust.look(signed, now=now), now=now).quorum_time
+            if is_accepted or (tree.size < self._witness.size and (may_be_smaller or self._changes_end_by(date))):
+                return date
         return 0
 
-    def _has_all_changes(self, size: int) -> bool:
-        """Whether the first leaves of the accepted tree have all its changes."""
+    def _changes_end_by(self, date: int) -> bool:
         reader = self._witness.follower
         has_read_all = reader is not None and reader.read >= self._witness.size
-        return has_read_all and self._changes.before(size)[0] == self._changes.history
+        return has_read_all and self._changes.time <= date + _COSIGNING_SECONDS
 
     def _restore_lines(self, mark: Mark) -> Sequence[str]:
         row = self._keystore.approval_of(mark.request_id, mark.statement)

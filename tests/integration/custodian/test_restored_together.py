@@ -145,15 +145,15 @@ def test_only_the_old_cosignatures_on_the_longest_ledger_show_that_it_is_whole(s
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("has_change", [False, True])
-def test_only_a_change_after_the_last_cosignatures_means_missing_history(scene, has_change):
+@pytest.mark.parametrize(("seconds", "is_missing"), [(60, False), (61, True)])
+def test_a_change_long_after_the_last_cosignatures_means_missing_history(scene, seconds, is_missing):
     committee = scene.committee
-    grant = listed(scene)
     early = committee.ledger.cosigned().encode()
-    scene.node.gate.release(scene.request(grant=listed(scene) if has_change else grant))
+    committee.clock.now += seconds
+    listed(scene)
     restore(committee, back_up(committee))
     vouch(committee)
-    assert ("HISTORY IS MISSING" in question(committee, ME, early)) == has_change
+    assert ("HISTORY IS MISSING" in question(committee, ME, early)) == is_missing
 
 
 @pytest.mark.quick
