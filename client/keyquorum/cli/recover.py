@@ -125,7 +125,7 @@ def _stored(store: Path, patterns: Sequence[str], me: LoadedKeys) -> tuple[list[
 
 
 def _require_distinct(wanted: Sequence[Locked]) -> None:
-    names = Counter(locked.name for locked in wanted)
+    names = Counter(locked.name.casefold() for locked in wanted)  # some file systems ignore the case
     folders = {name.partition("/")[0] for name in names if "/" in name}
     for name, count in names.items():
         if count > 1 or name in folders:
@@ -186,6 +186,7 @@ def _open(
             output.line("; ".join([f"{state} {outcome.out}", *outcome.remarks]))
     if keys.doubted:
         output.note(f"warning: answers in the name of {', '.join(sorted(keys.doubted))} have shares that do not fit")
+    omitted = folder.omitted(wanted)
     is_finished = folder.finish(request, outcomes)
     failed = {outcome.locked.name: outcome.error.as_dict() for outcome in outcomes if outcome.error is not None}
     if as_json:
@@ -195,10 +196,19 @@ def _open(
             if outcome.error is None
         ]
         facts = {"doubted": sorted(keys.doubted), "left_out": list(damaged), "finished": is_finished}
-        output.emit({"opened": opened, "failed": failed, **facts})
-    elif is_finished:
-        output.note("Everything is open. The one-time key is deleted, so the answers open nothing any more.")
+        output.emit({"opened": opened, "failed": failed, "omitted": omitted, **facts})
     else:
-        output.note(f"You can repeat this command with other answers. When you are done, delete {folder.key_file}.")
-    if failed:
+        for name in omitted:
+            output.note(f"{name} stays closed: you have asked for it, but this command does not find it")
+        output.note(_last_words(folder, len(damaged), is_finished))
+    if failed or omitted or damaged:
         raise typer.Exit(1)
+
+
+def _last_words(folder: RecoveryFolder, damaged: int, is_finished: bool) -> str:
+    if not is_finished:
+        return f"You can repeat this command with other answers. When you are done, delete {folder.key_file}."
+    deleted = "The one-time key is deleted, so the answers open nothing any more."
+    if damaged:
+        return f"Keep the store: {damaged} of its records could not be read, and may be yours. {deleted}"
+    return f"Everything is open. {deleted}"

@@ -44,7 +44,8 @@ def locked_key(text: str) -> Locked:
         return () if checks else ["no key check confirms it. Try it on your data, and encrypt nothing with it"]
 
     ending = "json" if checks else "unconfirmed.json"
-    return Locked(f"keys/{item.key_id}.{item.epoch}.{item.purpose}.{item.name}.{ending}", (item,), open_, bool(checks))
+    name = f"keys/{item.key_id}.{item.epoch}.{item.purpose}.{item.name}.{ending}"
+    return Locked(name, (item,), open_, source=text, confirmed=bool(checks))
 
 
 def locked_mapping(path: Path, name: str, owner: str) -> Locked:

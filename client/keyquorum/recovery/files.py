@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -23,13 +26,20 @@ from keyquorum_core.recovery.items import NamedKey, SealedKey
 __all__ = ["locked_file"]
 
 _SUFFIXES: Final = (".kqs", ".kqd", ".kq", ".age")
+_FRONT_BYTES: Final = 1 << 16
+"""Each format has random bytes within these."""
 
 
 def locked_file(path: Path, owner: LoadedKeys, labels: Labels) -> Locked:
     """Reads only what names the key. Raises :class:`KeyquorumError` if the owner cannot ask for that."""
-    name = path.stem if path.suffix in _SUFFIXES else path.name
     with open_file(path) as file:
-        front = file.read(64)
+        front = file.read(_FRONT_BYTES)
+        size = file.seek(0, os.SEEK_END)
+    return replace(_recognised(path, front, owner, labels), source=f"{size}:{hashlib.sha256(front).hexdigest()}")
+
+
+def _recognised(path: Path, front: bytes, owner: LoadedKeys, labels: Labels) -> Locked:
+    name = path.stem if path.suffix in _SUFFIXES else path.name
     if front.startswith(body.MAGIC):
         return _sealed(path, name, owner.name)
     if front.startswith((data_file.MAGIC, data_file.UNCONFIRMED_MAGIC)):

@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import Iterator, Sequence
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
+from keyquorum.cluster.files.locking import exclusive
 from keyquorum.recovery.locked import Locked
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.file import MAX_FILE
 from keyquorum_core.recovery.items import Item
 from keyquorum_core.recovery.request import Cover, Request, write_request
-from keyquorum_runtime.disk.atomic import replace_file, sync_file, write_new
+from keyquorum_runtime.disk.atomic import publish, replace_file, sync_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
 
 __all__ = ["Outcome", "RecoveryFolder"]
+
+_MAX_OUTPUTS: Final = 1 << 30
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +49,9 @@ class RecoveryFolder:
         self._owner = owner
         self._path = path
         self._opened = path / "opened"
+        self._partial = path / "partial"
+        self._outputs_file = path / "outputs.json"
+        """Each output that was asked for, with the source from which it is written."""
         self.request_file = path / "request.kqr"
         self.key_file = path / "one-time.key"
         """Sealed to the owner's key. Once it is deleted, a thief of that key cannot open recorded answers."""
@@ -55,6 +64,7 @@ class RecoveryFolder:
             if not self.key_file.exists() or items.keys() != self._contexts(request):
                 message = f"{self._path} has another request, or one that is finished"
                 raise StateError(Reason.EXISTS, message, next_step="Give --answer, or use a new folder.")
+            self._save_outputs(_unopened(wanted) | self._outputs())
             return request.cover
         recipient = self._owner.recipient
         one_time_key = RecipientKey.generate(recipient.suite)
@@ -62,6 +72,7 @@ class RecoveryFolder:
         _make_folder(self._path)
         # The key comes first, so that no request exists without it.
         replace_file(self.key_file, seal(recipient.public, one_time_key.to_seed_bytes(), _info(cover)), mode=0o600)
+        self._save_outputs(_unopened(wanted))
         write_new(self.request_file, file, mode=0o644)
         return cover
 
@@ -87,36 +98,80 @@ class RecoveryFolder:
 
     def open(self, wanted: Sequence[Locked], keys: Keys) -> Iterator[Outcome]:
         """Writes each plaintext that is not there yet. One that fails does not stop the others."""
-        for locked in wanted:
-            out = self._opened / locked.name
-            try:
-                _make_folder(out.parent)
-                if not locked.confirmed:  # other answers can give another key
-                    out.unlink(missing_ok=True)
-                remarks = ["it was there already"] if os.path.lexists(out) else locked.open(keys, out)
-            except KeyquorumError as error:
-                yield Outcome(locked, out, error=error)
-            else:
-                yield Outcome(locked, out, remarks)
+        with exclusive(self._outputs_file, "recovery"):
+            sources = self._outputs()
+            sources |= {each.name: each.source for each in wanted if each.confirmed and not self._has(each.name)}
+            self._save_outputs(sources)
+            for locked in wanted:
+                out = self._opened / locked.name
+                if not locked.confirmed or not self._has(locked.name):  # other answers can give another key
+                    yield self._write(locked, keys, out)
+                elif sources.get(locked.name) == locked.source:
+                    yield Outcome(locked, out, ["it was there already"])
+                else:
+                    error = StateError(Reason.EXISTS, f"{out} is from other data", next_step="Move it away first.")
+                    yield Outcome(locked, out, error=error)
+
+    def omitted(self, wanted: Sequence[Locked]) -> list[str]:
+        """The outputs that were asked for, are not open, and are not among ``wanted``."""
+        return sorted(name for name in self._outputs().keys() - {each.name for each in wanted} if not self._has(name))
 
     def finish(self, request: Request, outcomes: Sequence[Outcome]) -> bool:
-        """Deletes the one-time key if everything in the request is open and confirmed. Returns whether it did."""
-        if not all(outcome.is_final for outcome in outcomes):
+        """Deletes the one-time key if everything that was asked for is open and confirmed. Returns whether it did."""
+        wanted = [outcome.locked for outcome in outcomes]
+        if self.omitted(wanted) or not all(outcome.is_final for outcome in outcomes):
             return False
-        if not self._contexts(request) <= self._items([outcome.locked for outcome in outcomes]).keys():
+        if not self._contexts(request) <= self._items(wanted).keys():
             return False
-        # The plaintexts must outlast a power failure, because the answers will no longer open.
-        for path in self._opened.rglob("*"):
-            if path.is_file() and not path.is_symlink():
-                sync_file(path)
-        self.key_file.unlink()
+        try:
+            self.key_file.unlink()
+        except OSError as error:
+            raise UnavailableError(Reason.STORAGE, f"{self.key_file} can't be deleted", actual=error.strerror) from None
         return True
+
+    def _write(self, locked: Locked, keys: Keys, out: Path) -> Outcome:
+        """An output gets its name only when all of it is on the disk, because a later run trusts that name."""
+        staged = self._partial / out.name
+        try:
+            shutil.rmtree(self._partial, ignore_errors=True)  # a kill leaves it
+            self._partial.mkdir(mode=0o700)
+            remarks = locked.open(keys, staged)
+            for path in [staged, *staged.rglob("*")]:
+                if not path.is_symlink():
+                    sync_file(path)
+            _make_folder(out.parent)
+            publish(staged, out)
+        except KeyquorumError as error:
+            return Outcome(locked, out, error=error)
+        except OSError as error:
+            unwritable = UnavailableError(Reason.STORAGE, f"{out} can't be written", actual=error.strerror)
+            return Outcome(locked, out, error=unwritable)
+        finally:
+            shutil.rmtree(self._partial, ignore_errors=True)
+        return Outcome(locked, out, remarks)
+
+    def _has(self, name: str) -> bool:
+        return os.path.lexists(self._opened / name)
+
+    def _outputs(self) -> dict[str, str]:
+        try:
+            return dict(json.loads(read_bytes(self._outputs_file, "the list of outputs", _MAX_OUTPUTS)))
+        except (ValueError, TypeError, RecursionError):
+            step = "Write {} into it, and move the opened data away."
+            raise MalformedError(Reason.MALFORMED, f"{self._outputs_file} is damaged", next_step=step) from None
+
+    def _save_outputs(self, sources: Mapping[str, str]) -> None:
+        replace_file(self._outputs_file, json.dumps(sources, indent=1).encode(), mode=0o600)
 
     def _items(self, wanted: Sequence[Locked]) -> dict[bytes, Item]:
         return {item.context(self._owner.name): item for locked in wanted for item in locked.items}
 
     def _contexts(self, request: Request) -> set[bytes]:
         return {item.context(self._owner.name) for item in request.items}
+
+
+def _unopened(wanted: Sequence[Locked]) -> dict[str, str]:
+    return {locked.name: "" for locked in wanted if locked.confirmed}
 
 
 def _info(cover: Cover) -> bytes:
@@ -128,5 +183,6 @@ def _make_folder(path: Path) -> None:
         for folder in reversed([path, *path.parents]):
             if not folder.exists():
                 folder.mkdir(mode=0o700)
+                sync_file(folder.parent)
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{path} can't be created", actual=error.strerror) from None

@@ -28,7 +28,9 @@ class Locked:
     items: tuple[Item, ...]
     """What the request must ask for."""
     open: Callable[[Keys, Path], Sequence[str]]
-    """Creates a file or folder at the path, completely or not at all. Returns what its owner should know."""
+    """Creates a file or folder at the path. Returns what its owner should know."""
+    source: str = ""
+    """Tells it from other data of the same name."""
     confirmed: bool = True
     """Whether something in the data shows that its key is right."""
 

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import hashlib
 import io
-import tempfile
-from collections.abc import Container, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Container, Iterable, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar, cast
 
@@ -34,7 +33,6 @@ from keyquorum_core.recovery.items import JobKey, SealedKey
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_runtime.blocks.layout import Layout
 from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordName, Row
-from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.data_sets import PlainPieces, write_folder
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -62,7 +60,7 @@ def locked_in_store(store: Path, owner: LoadedKeys) -> tuple[list[Locked], dict[
             damaged[name.path] = error
             continue
         if entry is not None:
-            locked[entry.name] = entry
+            locked[entry.name.casefold()] = entry
     return list(locked.values()), damaged
 
 
@@ -90,21 +88,21 @@ def _data_set(store: Path, record: Record, owner: str, taken: Container[str]) ->
         return None
     item = SealedKey(header)
     name = f"data/{about.name}"
-    if name in taken:
+    if name.casefold() in taken:
         name += f".{header.digest[:16]}"
 
     def open_(keys: Keys, out: Path) -> Sequence[str]:
         key = keys.unsealed(item)
         body = _Joined(_blocks(store, header))
-        with _staged(out) as staged, closing(plain_blocks(key, body, about)) as blocks:
+        with closing(plain_blocks(key, body, about)) as blocks:
             if about.layout == "folder":
-                write_folder(PlainPieces(blocks, lambda _: None), staged)
+                write_folder(PlainPieces(blocks, lambda _: None), out)
             else:
-                with place(staged.parent, staged.name, executable=False) as file:
+                with place(out.parent, out.name, executable=False) as file:
                     file.writelines(blocks)
         return remarks_on(header)
 
-    return Locked(name, (item,), open_)
+    return Locked(name, (item,), open_, source=header.digest)
 
 
 def _blocks(store: Path, header: DataSetHeader) -> list[Path]:
@@ -142,19 +140,18 @@ def _job(store: Path, job_id: str, record: Record, owner: LoadedKeys) -> Locked 
         def save(kind: str, purpose: str) -> None:
             bound = binding(job_id, kind, worker)
             with DecryptingReader(key.purpose_key(purpose), _Joined(parts[kind]), bound) as reader:
-                _save(kind, reader, staged, job.manifest.resources.output_mib << 20)
+                _save(kind, reader, out, job.manifest.resources.output_mib << 20)
 
         outcome = statement.outcome
-        with _staged(out) as staged:
-            staged.mkdir(mode=0o700)
-            save("log", "telemetry")  # as in `job result`, a file of the same name replaces it
-            if is_held(statement):
-                outcome = _save_held(parts["result"], staged, job, statement, worker, decisions, owner)
-            elif "result" in parts:
-                save("result", "result")
+        out.mkdir(mode=0o700)
+        save("log", "telemetry")  # as in `job result`, a file of the same name replaces it
+        if is_held(statement):
+            outcome = _save_held(parts["result"], out, job, statement, worker, decisions, owner)
+        elif "result" in parts:
+            save("result", "result")
         return [] if outcome == "completed" else [f"the job ended as {outcome}"]
 
-    return Locked(f"jobs/{job_id}", (item,), open_)
+    return Locked(f"jobs/{job_id}", (item,), open_, source=job_id)
 
 
 def _save_held(
@@ -229,17 +226,6 @@ def _column(row: Row, name: str, kind: type[_Value]) -> _Value:
 
 def _damaged(why: str) -> MalformedError:
     return MalformedError(Reason.MALFORMED, f"the record is damaged: {why}")
-
-
-@contextmanager
-def _staged(out: Path) -> Iterator[Path]:
-    """A path at which to create a file or folder. It becomes ``out`` if the block ends without an error."""
-    try:
-        with tempfile.TemporaryDirectory(dir=out.parent, prefix=f".{out.name}.", suffix=".partial") as folder:
-            yield Path(folder, "data")
-            publish(Path(folder, "data"), out, move="rename")
-    except OSError as error:
-        raise UnavailableError(Reason.STORAGE, f"{out} can't be written", actual=error.strerror) from None
 
 
 def _read_object(path: Path) -> bytes:

@@ -135,15 +135,15 @@ class JointReturn:
         # Every decision had a cosignature of one of these.
         if survivors and not is_deciding(voters, set(voters.ids) - survivors):
             return _Reach(now, f"by the testimony of {', '.join(sorted(survivors))}", has_longest)
-        if date := self._cosigned_at(cosigned, now, may_be_smaller=bool(survivors)):
+        if date := self._cosigned_at(cosigned, backed_up_at, now, may_be_smaller=bool(survivors)):
             return _Reach(date, "by the cosignatures of the lost custodians", has_longest)
         return _Reach(backed_up_at, "by this custodian's backup", is_whole=False)
 
-    def _cosigned_at(self, note: bytes, now: int, *, may_be_smaller: bool) -> int:
+    def _cosigned_at(self, note: bytes, backed_up_at: int, now: int, *, may_be_smaller: bool) -> int:
         """When a quorum of the old keys cosigned the accepted tree, or 0.
 
         The last leaves of a busy cluster are not cosigned yet. But a coordinator whose cosignatures end long before
-        the last change has lost leaves, unless a survivor has gone on without a quorum."""
+        the last change or the backup has lost leaves, unless a survivor has gone on without a quorum."""
         trust = self._before.log_trust()
         if trust is None or log_name(trust.log) != self._witness.log:
             return 0
@@ -152,14 +152,15 @@ class JointReturn:
             tree = signed.checkpoint
             date = trust.judge(signed, trust.look(signed, now=now), now=now).quorum_time
             is_accepted = (tree.size, tree.root) == (self._witness.size, self._witness.root)
-            if is_accepted or (tree.size < self._witness.size and (may_be_smaller or self._changes_end_by(date))):
+            is_recent = may_be_smaller or self._ends_by(date + _COSIGNING_SECONDS, backed_up_at)
+            if is_accepted or (tree.size < self._witness.size and is_recent):
                 return date
         return 0
 
-    def _changes_end_by(self, date: int) -> bool:
+    def _ends_by(self, date: int, backed_up_at: int) -> bool:
         reader = self._witness.follower
         has_read_all = reader is not None and reader.read >= self._witness.size
-        return has_read_all and self._changes.time <= date + _COSIGNING_SECONDS
+        return has_read_all and max(self._changes.time, backed_up_at) <= date
 
     def _restore_lines(self, mark: Mark) -> Sequence[str]:
         row = self._keystore.approval_of(mark.request_id, mark.statement)

@@ -122,4 +122,13 @@ def test_every_kind_of_data_opens_after_the_cluster_is_gone(linked):
     assert not guide.unused()
 
     some = "keyquorum recover --store store --identity alice.key.json --dir some --only data/cohort --only 'jobs/*'"
-    assert sorted(linked.json("alice", some)["asked"]) == sorted(["data/cohort", f"jobs/{job}", f"jobs/{packed}"])
+    asked = linked.json("alice", some)
+    assert sorted(asked["asked"]) == sorted(["data/cohort", f"jobs/{job}", f"jobs/{packed}"])
+    for name in admins:
+        shutil.copy(home / "some/request.kqr", linked.home(name))
+        (linked.home(name) / f"{name}.kqr").unlink()
+        linked.run(name, f"{guide('backup answer').replace('ch-1', name)} --digest {asked['digest']}")
+        shutil.copy(linked.home(name) / f"{name}.kqr", home)
+    said = linked.run("alice", f"{some} --answer {admins[0]}.kqr --answer {admins[1]}.kqr", 1)
+    assert "Keep the store: 1 of its records could not be read" in said
+    assert "Everything is open" not in said

@@ -146,11 +146,15 @@ def test_only_the_old_cosignatures_on_the_longest_ledger_show_that_it_is_whole(s
 
 @pytest.mark.quick
 @pytest.mark.parametrize(("seconds", "is_missing"), [(60, False), (61, True)])
-def test_a_change_long_after_the_last_cosignatures_means_missing_history(scene, seconds, is_missing):
+@pytest.mark.parametrize("is_change_late", [False, True])
+def test_a_change_or_a_backup_long_after_the_cosignatures_means_missing_history(
+    scene, is_change_late, seconds, is_missing
+):
     committee = scene.committee
     early = committee.ledger.cosigned().encode()
-    committee.clock.now += seconds
+    committee.clock.now += seconds if is_change_late else 0
     listed(scene)
+    committee.clock.now += 0 if is_change_late else seconds
     restore(committee, back_up(committee))
     vouch(committee)
     assert ("HISTORY IS MISSING" in question(committee, ME, early)) == is_missing

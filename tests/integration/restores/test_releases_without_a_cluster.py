@@ -5,6 +5,7 @@ A release's data has one backup, of ``is-1``. Today's code makes the second one 
 
 import json
 import os
+import shutil
 import sys
 from pathlib import Path
 
@@ -73,6 +74,34 @@ def test_the_encrypted_files_and_the_mapping_of_release_1_open(tmp_path):
         assert value in (rescue.data.cluster / "data/cohort.csv").read_text()
 
 
+def test_the_key_stays_until_each_file_is_open_and_an_output_of_other_data_does_not_count(tmp_path):
+    rescue = Rescue("release_1", tmp_path)
+    data = rescue.data.cluster / "data"
+    (tmp_path / "other").mkdir()
+    shutil.copy(data / "epoch-1.kqd", tmp_path / "copy.kqd")
+    shutil.copy(data / "epoch-2.kqd", tmp_path / "other/epoch-1.kqd")
+    rescue.ask("alice", "cluster/data/epoch-1.kqd copy.kqd")
+    rescue.answer("is-1")
+    rescue.answer("ch-1")
+    both = f"{rescue.recover} --answer is-1.kqr --answer ch-1.kqr"
+    (tmp_path / "rescue/partial").mkdir()
+    (tmp_path / "rescue/partial/epoch-1").write_text("what a kill has left")
+
+    assert "copy stays closed" in rescue.run(both.replace(" copy.kqd", ""), 1)
+    assert "is from other data" in rescue.run(both.replace("cluster/data/", "other/"), 1)
+    assert "Everything is open" in rescue.run(both)
+    assert {path.read_text() for path in rescue.opened.iterdir()} == {rescue.data.facts["notes"]}
+    assert not (tmp_path / "rescue/partial").exists()
+
+    (tmp_path / "rescue/request.kqr").unlink()
+    for name in ("is-1", "ch-1"):
+        (tmp_path / f"{name}.kqr").unlink()
+    rescue.ask("alice", "other/epoch-1.kqd")
+    rescue.answer("is-1")
+    rescue.answer("ch-1")
+    assert "is from other data" in rescue.run(f"{rescue.recover} --answer is-1.kqr --answer ch-1.kqr", 1)
+
+
 @pytest.mark.quick
 def test_a_data_set_of_release_2_opens_and_the_answers_are_useless_afterwards(tmp_path):
     rescue = Rescue("release_2", tmp_path)
@@ -80,7 +109,7 @@ def test_a_data_set_of_release_2_opens_and_the_answers_are_useless_afterwards(tm
     rescue.open()
     assert (rescue.opened / "cohort").read_text() == COHORT
     assert (rescue.opened / "cohort").stat().st_mode & 0o077 == 0
-    assert sorted(path.name for path in rescue.opened.parent.iterdir()) == ["opened", "request.kqr"]
+    assert {path.name for path in rescue.opened.parent.iterdir()}.isdisjoint({"one-time.key", "partial"})
     assert "one-time.key is gone" in rescue.run(f"{rescue.recover} --answer is-1.kqr --answer ch-1.kqr", 1)
 
 
