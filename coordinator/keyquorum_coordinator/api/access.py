@@ -9,72 +9,19 @@ Invariants:
 
 from __future__ import annotations
 
-import asyncio
-import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import aclosing
-from dataclasses import dataclass, field, replace
-from functools import partial
-from typing import Any, TypeVar
-
-from sqlalchemy.orm import Session
-
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
-from keyquorum_coordinator.custodians.advice import decisive_refusal, require_possible
-from keyquorum_coordinator.custodians.fanout import Arrival, Fanout
 from keyquorum_coordinator.jobs.admission import (
-    AdmittedRequest,
-    Epochs,
-    admit,
-    admit_key_request,
-    check_opening,
-    check_statement,
     facts_of,
 )
-from keyquorum_coordinator.jobs.dispatching.dispatch import Dispatcher
-from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS
-from keyquorum_coordinator.jobs.dispatching.matching import Machine, Needs, Room, why_not
-from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts, WorkerQuarantine
-from keyquorum_coordinator.jobs.dispatching.queue import check_priority
-from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
-from keyquorum_coordinator.jobs.ranks import Ranks
-from keyquorum_coordinator.jobs.releasing.denials import Denials
-from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, Releases, load_release
-from keyquorum_coordinator.jobs.retention import Retention
-from keyquorum_coordinator.jobs.revocations import Withdrawals
-from keyquorum_coordinator.jobs.stored.artifacts import ArtifactState, ArtifactStore, WriteRight
-from keyquorum_coordinator.jobs.stored.held import decisions_for, note_held
-from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, checkpoints_of, pieces_after
-from keyquorum_coordinator.jobs.stored.moves import not_held
-from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, bare
-from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, store_with
-from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, JobState
-from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore, load_job
-from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
-from keyquorum_coordinator.keys.epochs import is_retired
-from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
-from keyquorum_coordinator.ledger.changes import Changes
-from keyquorum_coordinator.ledger.outbox import Outbox, request_id
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.index.records import Records
-from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.jobs.stored.artifacts import WriteRight
+from keyquorum_coordinator.jobs.stored.records import StoredJob
+from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
-from keyquorum_core.datasets import deletion
-from keyquorum_core.datasets.review import is_held
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
-from keyquorum_core.job.job_name import SEALED_SIZE
-from keyquorum_core.job.manifest import CACHED, Manifest, peek_manifest
+from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.ranks import RANK_KINDS
-from keyquorum_core.job.statements import ResultStatement
-from keyquorum_core.leaves.types import JobSubmitted
-from keyquorum_core.policy.engine import Decision
-from keyquorum_core.policy.facts import JobFacts
-from keyquorum_core.release.answers import next_step
-from keyquorum_core.release.key_request import KeyRequest, peek_request
-from keyquorum_core.times import moment
-from keyquorum_runtime.rpc.errors import from_status
+from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_runtime.rpc.guard import Peer
 
 __all__ = ["OUTPUT", "ArtifactAccess", "require_no_posing", "require_own_job", "require_owned", "require_within_limits"]

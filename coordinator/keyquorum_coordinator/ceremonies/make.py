@@ -16,13 +16,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Final
-from keyquorum_runtime.rpc.errors import from_rpc_error
 import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import ParamSpec, TypeVar
+from typing import Final, ParamSpec, TypeVar
 
 import grpc.aio
 from google.protobuf.message import Message
@@ -58,6 +56,7 @@ from keyquorum_core.ceremony.states import Kind, Step, phase
 from keyquorum_core.crypto.signing import merge, peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_runtime.rpc.errors import from_rpc_error
 
 __all__ = ["Making"]
 

@@ -118,7 +118,9 @@ class Restoration:
         before = roster_of_loss(self._keystore, self._roster, self._me) if mark and self._roster.cluster_id else None
         if mark is None or before is None:
             return None
-        joint = JointReturn(self._me, before, self._roster, self._keystore, self._approvals, self._witness, self._changes)
+        joint = JointReturn(
+            self._me, before, self._roster, self._keystore, self._approvals, self._witness, self._changes
+        )
         if not joint.peers:
             return None
         self._approvals.postponed.add(mark.request_id)

@@ -65,7 +65,14 @@ class JointReturn:
     """``before`` is :func:`roster_of_loss`, and ``roster`` the installed one. Used from the keystore's thread."""
 
     def __init__(
-        self, me: str, before: Roster, roster: Roster, keystore: Keystore, approvals: Approvals, witness: Witness, changes: Changes
+        self,
+        me: str,
+        before: Roster,
+        roster: Roster,
+        keystore: Keystore,
+        approvals: Approvals,
+        witness: Witness,
+        changes: Changes,
     ) -> None:
         self._me = me
         self._before = before

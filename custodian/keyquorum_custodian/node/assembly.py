@@ -4,31 +4,20 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import cache, partial
 from pathlib import Path
 
-from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import PLAN_SKEW
-from keyquorum_core.changes import transfers
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.collateral.bundle import Signers
-from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import Identity, merge
-from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.ledger.log_keys import log_name
-from keyquorum_core.ledger.witness_keys import witness_name
-from keyquorum_core.operators.bulletin import Bulletin
-from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster
-from keyquorum_core.operators.succession import open_successor
+from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.facts import QuorumFacts, Seat
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.workloads import ISSUERS
-from keyquorum_custodian.backup.records import backup_warnings
 from keyquorum_custodian.backup.rejoin import Restoration
 from keyquorum_custodian.canary import Canary
 from keyquorum_custodian.ceremonies.consents import OpenConsents
@@ -37,21 +26,20 @@ from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ceremonies.steps import Ceremonies
 from keyquorum_custodian.config import CustodianConfig, load_config
 from keyquorum_custodian.keys.certificates import Certificates
-from keyquorum_custodian.keys.epochs import Epochs, open_epochs
-from keyquorum_custodian.keystore.records import DESTROYED
+from keyquorum_custodian.keys.epochs import open_epochs
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.keystore.token_cleanup import leftover_warnings
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.reader import Reader
-from keyquorum_custodian.ledger.rivals import require_no_decided_rival
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore
 from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.legacy.upgrade import served_before
+from keyquorum_custodian.node.folder import check_folder
+from keyquorum_custodian.node.parts import Node
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.delegates import Delegates
 from keyquorum_custodian.release.gate import Gate
@@ -62,13 +50,12 @@ from keyquorum_custodian.release.quarantine import Quarantine, QuarantineEntry
 from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.release.revocations import Withdrawn
 from keyquorum_custodian.release.tpm_counters import Tpms
+from keyquorum_custodian.release.transfers import vouch_for_transfers
 from keyquorum_custodian.release.windows import Windows
-from keyquorum_custodian.renewal import prefix_for, prepared, take_over
-from keyquorum_custodian.tls_files import load_tls, make_offer, tls_warnings
 from keyquorum_custodian.transitions.confirmations import Confirmations
 from keyquorum_custodian.transitions.continuation import NewLog
 from keyquorum_custodian.transitions.decisions import Decisions
-from keyquorum_custodian.transitions.rosters import Rosters, keep_handover
+from keyquorum_custodian.transitions.rosters import Rosters
 from keyquorum_custodian.trust.added_owners import AddedOwners
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.awaited_owners import AwaitedOwners
@@ -88,15 +75,8 @@ from keyquorum_custodian.trust.name_keys import NameKeys
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_custodian.trust.team_members import TeamMembers
-from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.timestamps import duration, moment
-from keyquorum_runtime.tls.tls_files import TlsFiles
-
-from keyquorum_custodian.node.folder import Checked, check_folder
-from keyquorum_custodian.node.parts import Node
-from keyquorum_custodian.release.transfers import vouch_for_transfers
 
 __all__ = ["assemble", "open_node"]
 
@@ -419,5 +399,3 @@ def _open_bulletins(config: CustodianConfig, roster: Roster, store: Keystore, se
         clock=time.now,
         own_signers=dict.fromkeys(POLICY_KINDS, signers),
     )
-
-

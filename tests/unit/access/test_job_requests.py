@@ -165,7 +165,9 @@ async def test_a_worker_ends_its_job_once_and_only_in_a_proper_way(running, requ
         await WorkerRequests(requests).complete(WORKER, job, b"", None)
     with refusal(Reason.ARTIFACT, "a result that is held for review must be uploaded"):
         await WorkerRequests(requests).complete(WORKER, job, held, None, enclosed=Enclosed(OUTPUT))
-    assert (await WorkerRequests(requests).complete(WORKER, job, statement, None, enclosed=Enclosed(OUTPUT))).state == "completed"
+    assert (
+        await WorkerRequests(requests).complete(WORKER, job, statement, None, enclosed=Enclosed(OUTPUT))
+    ).state == "completed"
     with refusal(Reason.ROLE, f"worker w1 does not hold job {job}"):
         await WorkerRequests(requests).complete(WORKER, job, held, None, enclosed=Enclosed(OUTPUT))
 

@@ -39,7 +39,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.job.statements import Opening
 from keyquorum_core.leaves.types import JobSubmitted
 
-__all__ = ["all_of", "Also", "JobStore", "NewJob", "load_job"]
+__all__ = ["Also", "JobStore", "NewJob", "all_of", "load_job"]
 
 MAX_EVENTS_PER_READ = 200
 _MAX_COUNTED = 10_000
@@ -646,5 +646,3 @@ def all_of(*works: Also | None) -> Also:
             each(session)
 
     return work
-
-
