@@ -50,8 +50,8 @@ TARGETS = (
     "keyquorum_custodian.ledger",
     # the coordinator's access checks
     "keyquorum_coordinator.api.access",
-    "keyquorum_coordinator.api.job_requests",
-    "keyquorum_coordinator.api.worker_requests",
+    "keyquorum_coordinator.api.requests.jobs",
+    "keyquorum_coordinator.api.requests.workers",
     "keyquorum_coordinator.api.acting",
 )
 # Switches work only in the test's own process. The other folders test clusters of processes.

@@ -9,8 +9,7 @@
 - ``worker_messages``: writes the state of workers as protobuf messages
 - ``call_limits``: limits how many calls run at the same time
 - ``access``: what each caller may do with a job and its artifacts
-- ``job_requests``: carries out what owners ask about jobs and keys
-- ``worker_requests``: carries out what workers ask
+- ``requests``: carries out what owners and workers ask
 - ``certificates``: renews callers' certificates, and refuses withdrawn ones
 - ``sealing``: sealing keys and grants
 - ``certificate_watch``: warns about certificates that end soon

@@ -8,7 +8,7 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Final
 
-from keyquorum_coordinator.api.job_requests import JobRequests
+from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.jobs import places, services
 from keyquorum_coordinator.jobs.admission import admit, facts_of
 from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from keyquorum_coordinator.api.job_requests import JobRequests
+from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians

@@ -19,7 +19,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index.tables import TopicRow
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.delegations import Delegation, Delegations, sealer
-from keyquorum_core.changes.loss import from_lost_history
+from keyquorum_core.changes.owner_value import from_lost_history
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason

@@ -47,7 +47,7 @@ MODULES: Final = {
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_coordinator.api.access": {
-        "Desk": "keyquorum_coordinator.api.job_requests:JobRequests",
+        "Desk": "keyquorum_coordinator.api.requests.jobs:JobRequests",
     },
     "keyquorum_coordinator.api.cluster_status": {
         "Standing": "keyquorum_coordinator.api.cluster_status:StatusReporter",

@@ -12,7 +12,6 @@
 - ``handover``: how a custodian's renewed keys take the place of its old ones
 - ``standing``: which owners the operators have revoked, and which names they gave again
 - ``operators_lists``: the rules for the lists that set those marks
-- ``loss``: what a restore with missing history ends
 - ``waiting``: changes that take effect only after a waiting period
 - ``transfers``: how an owner's name passes to an heir
 - ``voters``: who decides the next roster

@@ -20,11 +20,12 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import moment
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["PATIENCE", "OwnerValue", "ended"]
+__all__ = ["PATIENCE", "OwnerValue", "ended", "from_lost_history"]
 
 PATIENCE: Final = 600
 """Seconds within which a change must enter the ledger."""
@@ -33,6 +34,17 @@ PATIENCE: Final = 600
 def ended(owner: PublicIdentity, listed_id: str) -> Topic:
     """The mark that ends a grant or a service."""
     return Topic("ended", listed_id, owner)
+
+
+def from_lost_history(what: str, owner: str, lost_before: int) -> RefusedError:
+    """The refusal of a right that was signed before the loss. Its revocation may be lost, so it counts as revoked."""
+    return RefusedError(
+        Reason.REVOKED,
+        f"{what} counts as revoked, because the cluster was restored with missing history",
+        expected=f"one from {moment(lost_before)} or later",
+        next_step=f"Ask {owner} to sign it again.",
+        details={"target": "history"},  # the status then shows a fault: perhaps no one has meant to end it
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

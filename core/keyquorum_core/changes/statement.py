@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.encoding.members import (
     Bool,
@@ -26,6 +27,7 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX
 
 __all__ = [
+    "LOSS",
     "MAX_ASKED",
     "MAX_ATTACHED",
     "MAX_OWNERS",
@@ -34,6 +36,8 @@ __all__ = [
     "Question",
     "Statement",
     "TopicState",
+    "read_loss",
+    "state_loss",
 ]
 
 STATEMENT_TYPE: Final = "application/vnd.keyquorum.statement.v1+json"
@@ -44,6 +48,8 @@ MAX_ASKED: Final = 1024
 MAX_OWNERS: Final = 100
 MAX_PUBLISHED: Final = 256 << 10
 """Bytes for a statement that the log serves to its readers."""
+LOSS: Final = Topic("missing", "history")
+"""No change has this topic. A custodian states the time of a loss of history as what it keeps of it."""
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 _DIGESTS: Final = texts(text(SHA256_HEX), MAX_ASKED)
 _HELD: Final = text("([0-9]{1,16}/[0-9a-f]{64})?")
@@ -187,3 +193,12 @@ def _read(data: bytes) -> Statement:
 
 _SHORT: Final = 64 << 10
 _read_once = lru_cache(maxsize=4)(_read)
+
+
+def state_loss(lost_before: int) -> TopicState:
+    return TopicState(LOSS.tag, kept=LOSS.tag, kept_means=str(lost_before)) if lost_before else TopicState(LOSS.tag)
+
+
+def read_loss(state: TopicState) -> int:
+    """A unix time, or 0 if the custodian knows of no loss."""
+    return int(state.kept_means) if state.kept_means.isdecimal() else 0

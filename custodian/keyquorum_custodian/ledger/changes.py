@@ -16,7 +16,7 @@ from typing import Final
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, Span, epoch_topic, key_topic
-from keyquorum_core.changes.loss import LOSS, state_loss
+from keyquorum_core.changes.statement import LOSS, state_loss
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.rules import NO_HISTORY, effect_of, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce

@@ -3,6 +3,7 @@
 - ``folder``: checks that the roster, the keystore and the certificate fit together
 - ``assembly``: opens the parts, and connects them
 - ``parts``: the result
+- ``transfers``: whether this custodian vouches for a transfer of an owner's name
 - ``warnings``: what the status tells the admin to correct
 """
 

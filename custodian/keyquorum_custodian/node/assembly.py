@@ -50,7 +50,7 @@ from keyquorum_custodian.release.quarantine import Quarantine, QuarantineEntry
 from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.release.revocations import Withdrawn
 from keyquorum_custodian.release.tpm_counters import Tpms
-from keyquorum_custodian.release.transfers import vouch_for_transfers
+from keyquorum_custodian.node.transfers import vouch_for_transfers
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.transitions.confirmations import Confirmations
 from keyquorum_custodian.transitions.continuation import NewLog

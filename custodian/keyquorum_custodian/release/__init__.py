@@ -7,7 +7,6 @@
 - ``slots``: the gate's checks of a request for slots
 - ``delegates``: the gate's checks of members and workloads
 - ``rights``: whether a grant or a service is in force
-- ``transfers``: whether this custodian vouches for a transfer of an owner's name
 - ``windows``: nonces and answer keys that are valid for seconds
 - ``appraisals``: a cache of accepted evidence
 - ``appraisal_codec``: the encoding of appraisals in the keystore

@@ -7,7 +7,7 @@ from typing import Final
 
 from keyquorum_core.changes import delegations
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, in_ledger, no_delegation
-from keyquorum_core.changes.loss import from_lost_history
+from keyquorum_core.changes.owner_value import from_lost_history
 from keyquorum_core.changes.owners import ended
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate

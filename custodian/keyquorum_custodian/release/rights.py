@@ -11,7 +11,7 @@ from contextlib import suppress
 from itertools import permutations
 
 from keyquorum_core.changes.delegations import not_a_sealer, sealer
-from keyquorum_core.changes.loss import from_lost_history
+from keyquorum_core.changes.owner_value import from_lost_history
 from keyquorum_core.changes.owners import (
     DataSetValue,
     ListedGrant,

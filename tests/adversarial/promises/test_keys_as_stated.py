@@ -161,7 +161,7 @@ async def test_a_job_that_begins_under_the_last_known_epoch_gets_no_files_if_it_
         earlier = {(await client.submit(folder, key="key-1")).id for _ in range(2)}
         await operator.key_rotate("key-1")
         if coordinator != "honest":
-            monkeypatch.setattr("keyquorum_coordinator.api.job_requests.is_retired", lambda *_: False)
+            monkeypatch.setattr("keyquorum_coordinator.api.requests.jobs.is_retired", lambda *_: False)
         if coordinator == "hides the new epoch":
             call_newest(scene, monkeypatch, 1)
             await fails(Reason.EPOCH, client.submit(folder, key="key-1"))

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_coordinator.api import job_requests
+from keyquorum_coordinator.api.requests import jobs as job_requests
 from keyquorum_coordinator.jobs.stored.small import SMALL_BYTES
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.outbox import request_id

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum_coordinator.api.job_requests import JobRequests
+from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_core.changes.owners import ListedService, ServiceValue
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import Transfer

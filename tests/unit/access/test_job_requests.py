@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_coordinator.api.job_requests import Submission
-from keyquorum_coordinator.api.worker_requests import Enclosed, WorkerRequests
+from keyquorum_coordinator.api.requests.jobs import Submission
+from keyquorum_coordinator.api.requests.workers import Enclosed, WorkerRequests
 from keyquorum_coordinator.custodians import advice
 from keyquorum_core.changes.delegations import ACTIONS, Delegation
 from keyquorum_core.crypto.delegate import Delegate

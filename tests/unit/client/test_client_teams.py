@@ -151,7 +151,7 @@ async def test_each_call_needs_the_teams_key_unless_the_table_gives_it_to_an_act
     identity, peer = Identity.generate().public, Peer("demo", "owner", "bob")
     for action in ACTIONS:
         given = Delegation(name="bob", actions=(action,), not_after=START + 1, nonce="0" * 32, fingerprint="0" * 64)
-        teams = Mock(of=AsyncMock(return_value=Delegations(owner="lab", identity=identity, delegations=(given,))))
+        teams = AsyncMock(of=AsyncMock(return_value=Delegations(owner="lab", identity=identity, delegations=(given,))))
         delegates, allowed = Delegates(teams, Mock(), Mock(), AsyncMock(), lambda: START), set()
         for call in calls:
             with suppress(RefusedError):

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.api.access import (
     OUTPUT,
 )
-from keyquorum_coordinator.api.job_requests import POLL, JobRequests
+from keyquorum_coordinator.api.requests.jobs import POLL, JobRequests
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.jobs.admission import (
     check_statement,

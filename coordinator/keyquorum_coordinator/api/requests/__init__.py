@@ -1,0 +1,5 @@
+"""Carries out a call, after ``access`` has checked its caller.
+
+- ``jobs``: what owners ask about jobs and keys
+- ``workers``: what workers ask
+"""
