@@ -14,8 +14,8 @@ from typing import Any, Final
 from sqlalchemy import delete, or_, select, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.api.messages import outcome_message
+from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.stored.held import decisions_for, lock_of
 from keyquorum_coordinator.jobs.stored.states import FINAL

@@ -14,7 +14,6 @@ from typing import Any, Final
 from keyquorum_coordinator import __version__
 from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
-from keyquorum_coordinator.api.requests.jobs import JobRequests, Submission
 from keyquorum_coordinator.api.messages import (
     artifact_message,
     ceremony_event,
@@ -26,8 +25,9 @@ from keyquorum_coordinator.api.messages import (
     outcome_message,
     revocations_message,
 )
-from keyquorum_coordinator.api.worker_messages import machine_from, room_from, worker_messages, worker_page
+from keyquorum_coordinator.api.requests.jobs import JobRequests, Submission
 from keyquorum_coordinator.api.requests.workers import Enclosed, WorkerRequests
+from keyquorum_coordinator.api.worker_messages import machine_from, room_from, worker_messages, worker_page
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.custodians.advice import check_classification, try_header
 from keyquorum_coordinator.custodians.fanout import Arrival

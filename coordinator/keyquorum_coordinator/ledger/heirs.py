@@ -9,8 +9,7 @@ from typing import NamedTuple
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.changes import Changes
-from keyquorum_core.changes.statement import LOSS, read_loss
-from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.statement import LOSS, Question, read_loss
 from keyquorum_core.changes.transfers import Step, follow_stated, transferred, walk_steps
 from keyquorum_core.errors import RefusedError
 

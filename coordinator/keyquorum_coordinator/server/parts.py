@@ -14,8 +14,8 @@ from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.certificates import Callers
 from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
-from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.api.outlook import OutlookAsker
+from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CoordinatorConfig, Trust

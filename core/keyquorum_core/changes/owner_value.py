@@ -21,9 +21,9 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.times import moment
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.times import moment
 
 __all__ = ["PATIENCE", "OwnerValue", "ended", "from_lost_history"]
 

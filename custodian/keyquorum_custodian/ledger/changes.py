@@ -16,11 +16,10 @@ from typing import Final
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, Span, epoch_topic, key_topic
-from keyquorum_core.changes.statement import LOSS, state_loss
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.rules import NO_HISTORY, effect_of, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce
-from keyquorum_core.changes.statement import TopicState
+from keyquorum_core.changes.statement import LOSS, TopicState, state_loss
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER

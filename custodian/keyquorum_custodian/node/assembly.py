@@ -40,6 +40,7 @@ from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.legacy.upgrade import served_before
 from keyquorum_custodian.node.folder import check_folder
 from keyquorum_custodian.node.parts import Node
+from keyquorum_custodian.node.transfers import vouch_for_transfers
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.delegates import Delegates
 from keyquorum_custodian.release.gate import Gate
@@ -50,7 +51,6 @@ from keyquorum_custodian.release.quarantine import Quarantine, QuarantineEntry
 from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.release.revocations import Withdrawn
 from keyquorum_custodian.release.tpm_counters import Tpms
-from keyquorum_custodian.node.transfers import vouch_for_transfers
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.transitions.confirmations import Confirmations
 from keyquorum_custodian.transitions.continuation import NewLog
