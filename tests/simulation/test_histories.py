@@ -89,11 +89,6 @@ def test_a_running_member_follows_its_teams_transfer(simulate):
     assert told.count("pull bob d0 -> ok") == 3, told
 
 
-def test_an_operator_is_told_to_send_a_roster_that_the_board_has_refused(simulate):
-    told = simulate("--story", "2-of-3; fill_disk coordinator; new_roster; show_key k0; heal")
-    assert re.search(r"show_key k0 -> NO_QUORUM: .* Your roster has not", told), told
-
-
 def test_a_restored_coordinator_finds_the_later_roster_without_an_operator(simulate):
     story = "2-of-3; back_up_coordinator; new_roster; restore_coordinator 0; heal; add_member alice bob"
     assert "decrypt bob s0 -> ok" in simulate("--story", story)

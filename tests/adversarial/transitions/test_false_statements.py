@@ -12,6 +12,7 @@ from keyquorum.cluster.report import Needs, Report
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.errors import UnavailableError
 from tests.support.keys.live_cluster import ABOUT, connect, printed, scene, upgraded_cluster
 from tests.support.logs.lying_answers import stated
 from tests.support.logs.revocations import coordinator, revoke_and_lift
@@ -51,6 +52,18 @@ def test_a_client_follows_only_rosters_whatever_else_waits(coordinator):
     assert followed(lies, waits, waits) == ""
     assert followed(lies, waits, uses) == SECOND
     assert followed(lies, uses, uses) == SECOND
+
+
+def test_a_client_that_is_one_roster_ahead_is_told_to_send_it(coordinator):
+    """An operator's profile pins a complete roster, even if the board has failed to store it."""
+    committee, topic = coordinator.committee, Topic("revocations")
+    used = committee.roster
+    ahead = replace(used, version=used.version + 1, previous=used.digest, first_roster=used.cluster_id)
+    seen = Mock(nodes=committee.nodes, roster=ahead)
+    statements = stated(seen, Question("0" * 32, (topic.tag,)), {name: {} for name in coordinator.names})
+    with pytest.raises(UnavailableError) as refusal:
+        statements.newest(topic)
+    assert "An operator runs `keyquorum sign`" in refusal.value.next_step
 
 
 @pytest.mark.sampled(1)

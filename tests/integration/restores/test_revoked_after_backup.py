@@ -32,6 +32,6 @@ async def test_a_key_that_was_revoked_after_the_backup_destroys_nothing(scene, t
     with monkeypatch.context() as patch:
         lie(scene, patch, {revocations._TOPIC: ""}, one_away=True)
         await restore(scene, backup)
-        await fails(Reason.NO_QUORUM, destroy())
+        await fails(Reason.REVOKED, destroy())  # it reads the ledger itself, so the lie hides nothing
     await fails(Reason.REVOKED, destroy())
     assert await stored_epoch(scene, backup) == 2
