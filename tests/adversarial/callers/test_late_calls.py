@@ -66,7 +66,7 @@ def team(running, monkeypatch):
     """Alice's list, in place of the custodians' statement."""
     end = int(time.time()) + 3600
     bob = Delegation(name="bob", actions=tuple(sorted(ACTIONS)), not_after=end, nonce="0" * 32, fingerprint="b" * 64)
-    listed = SimpleNamespace(identity=HEADER.signer, delegations=[bob])
+    listed = SimpleNamespace(owner="alice", identity=HEADER.signer, delegations=[bob])
 
     async def of(name, doubted=False):
         return listed
