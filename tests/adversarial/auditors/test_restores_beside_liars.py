@@ -52,6 +52,7 @@ async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(rest
     async def unusable(*_, **__):
         yield b"{}"
 
+    await restored.withdrawals.authority.current(sure=True)
     monkeypatch.setattr(Contents, "candidates", unusable)
     await restored.withdrawals._follow_ledger()
     await fails(Reason.ROLLBACK, restored.withdrawals.accept(restored.old))
@@ -59,7 +60,7 @@ async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(rest
 
 
 async def test_an_ordinary_revocation_waits_for_no_question(restored, monkeypatch):
-    await restored.withdrawals._follow_ledger()
+    await restored.withdrawals._follow_ledger(sure=True)
     assert await restored.withdrawals.document() == restored.lift
     monkeypatch.delattr(Changes, "ask")
     await restored.withdrawals.accept(restored.new)
