@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import itertools
 import json
 import math
 import shutil
@@ -11,6 +12,7 @@ import sys
 import tomllib
 from pathlib import Path
 from statistics import NormalDist
+from types import SimpleNamespace
 from typing import Any
 
 import kubernetes_validate
@@ -124,11 +126,12 @@ def test_the_parameter_shift_gradient_is_the_derivative() -> None:
         assert slope == pytest.approx((problem.energy(up) - problem.energy(down)) / (2 * h), abs=1e-8)
 
 
-@pytest.mark.slow
-def test_a_job_can_be_made_to_last(tmp_path: Path) -> None:
-    params = load("h2_vqe", "params.json") | {"descents": 1, "seconds": 0.3}
-    assert h2_vqe.run(load("h2_vqe", "hamiltonian.json"), params)["descents"] > 1
-    params = load("basket_option", "params.json") | {"paths": 10, "chunk_paths": 1000, "seconds": 0.1}
+def test_a_job_can_be_made_to_last(monkeypatch) -> None:
+    for example in (h2_vqe, basket_option):  # a second passes with each look at the clock
+        monkeypatch.setattr(example, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    params = load("h2_vqe", "params.json") | {"descents": 1, "seconds": 2}
+    assert h2_vqe.run(load("h2_vqe", "hamiltonian.json"), params)["descents"] == 2
+    params = load("basket_option", "params.json") | {"paths": 10, "chunk_paths": 1000, "seconds": 3}
     assert basket_option.run(params)["paths"] > 1000
 
 
