@@ -347,7 +347,7 @@ def _kept() -> dict[str, object]:
             node = committee.open("ch-1")
             document = committee.evidence(RecipientKey.generate(), Identity.generate())
             digest, now = hashlib.sha256(document).digest(), int(time.time())
-            appraisals = Appraisals(node.bulletins, "ch-1", node.windows, node.keystore, Tpms(node.keystore))
+            appraisals = Appraisals(node.sources, "ch-1", node.windows, node.keystore, Tpms(node.keystore))
             ask = partial(appraisals.appraise, document, digest, ("sev-snp",), now)
             ask()
             kept = statistics.median(_seconds(ask, None) for _ in range(ROUNDS)) * 1e6

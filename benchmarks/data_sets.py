@@ -23,7 +23,7 @@ from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import decrypt_sealed
 from keyquorum.data.sealed.sealing import Sealer
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_custodian.keys.sealing_keys import sealing_keys
+from keyquorum_custodian.keys.seeds import _sealing_keys
 from tests.support.data_sets import Scene
 
 _MIB = 1 << 20
@@ -48,7 +48,7 @@ def _rates(scene: Scene) -> dict[str, float]:
     header = sealer.seal(io.BytesIO(plain), file)
     parts: dict[int, bytes] = {}
     for node in scene.committee.nodes.values():
-        parts |= header.open_parts(sealing_keys(node.epochs.active("key-1", 1), None, keep=True))
+        parts |= header.open_parts(_sealing_keys(node.epochs.active("key-1", 1), None, keep=True))
     key, sealed = header.unwrap(parts), file.getvalue()
 
     def floor() -> None:

@@ -11,13 +11,13 @@ import os
 import sys
 from pathlib import Path
 
+from keyquorum_custodian.decide.release import checks
 from keyquorum_custodian.node import open_node
-from keyquorum_custodian.release import gate
 from keyquorum_custodian.server.serve import serve
 from keyquorum_runtime.system import logs
 
 if __name__ == "__main__":
-    gate.CHECKS = tuple(each for each in gate.CHECKS if each[0] != "ledger")  # type: ignore[misc]
+    checks.CHECKS = tuple(each for each in checks.CHECKS if each[0] != "ledger")  # type: ignore[misc]
     logs.configure("warning")
     node = open_node(Path(sys.argv[1]), os.environ.pop("KEYQUORUM_PASSPHRASE"))
     asyncio.run(serve(node, lambda line: print(line, flush=True)))

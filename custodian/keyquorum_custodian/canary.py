@@ -6,17 +6,14 @@ drills only. A coordinator that can inject faults for such a key therefore gains
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
+from keyquorum_custodian.decide.records import Epoch
+from keyquorum_custodian.keys.epochs import Epochs, Falsify, HeldEpoch
 
 __all__ = ["Canary", "Falsify", "Faults", "require_canary"]
-
-Falsify: TypeAlias = Callable[[Mapping[int, bytes]], dict[int, bytes]]
-"""Turns contributions or seeds into wrong ones."""
 
 
 class Faults(Protocol):
@@ -53,15 +50,13 @@ class Canary:
         """Whether a fault may be in force."""
         return self.faults is not None and self.faults.any
 
-    def at_gate(self, key_id: str, policy: KeyPolicy) -> Falsify | None:
-        """The gate's one question about drills. A fault can refuse a release or spoil a share, never allow one."""
-        if self.faults is None or not policy.canary:
-            return None
-        self.faults.require_one_history(key_id)
-        return self.faults.falsifier(key_id)
+    def at_gate(self, epoch: Epoch) -> None:
+        """A fault can refuse a release or spoil a share, and never allows one."""
+        if self.faults is not None and epoch.policy.canary:
+            self.faults.require_one_history(epoch.key_id)
 
-    def in_ceremony(self, key_id: str, policy: KeyPolicy) -> Falsify | None:
-        """Set if this custodian must commit to wrong seeds."""
+    def falsifier(self, key_id: str, policy: KeyPolicy) -> Falsify | None:
+        """Set if this custodian must give a wrong share, or commit to wrong seeds."""
         if self.faults is None or not policy.canary:
             return None
         return self.faults.falsifier(key_id)

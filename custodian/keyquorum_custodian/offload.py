@@ -13,18 +13,14 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, ParamSpec, TypeVar
+
+from keyquorum_custodian.decide.ceremonies.seat import Work
 
 __all__ = ["Work", "WorkThread", "at_once", "on_the_spot"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-
-class Work(Protocol):
-    """Calls a function that uses only its arguments, and returns its result or raises its error."""
-
-    async def __call__(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
 async def on_the_spot(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:

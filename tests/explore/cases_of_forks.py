@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.decide.release.approvals import Approvers
+from keyquorum_custodian.decide.release.rights import Rights
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.release.approvals import Approvers
-from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.release.slots import _oldest
 from keyquorum_custodian.transitions.kept import Kept
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from tests.explore.kept.search import FALSE, HIDDEN, STUCK, UNDONE
 
 ONCE, TWICE = "sign, continue, sign", "sign, sign, continue, sign|offer, continue, sign|offer|restart, sign"
+ONLY_LOST = Sources._layers, "for lost in layers", "for lost in layers[:-1] or layers"
 DEFENCES = {
     # Each has the family, the promise that breaks, and the edit with its story.
     "the log's own change restricts too": (
         "revocations", HIDDEN, Changes.restricting, "[found, *kept]", "kept or [found]", "revoke alice, continue, sign"
     ),
-    "a kept change restricts too": ("ciphers", UNDONE, Changes.restricting, "[found, *kept]", "[found]", ONCE),
-    "only a decided change ends it": ("ciphers", UNDONE, Changes.restricting, "self.decided_size", "MAX_INTEGER", ONCE),
+    "a kept change restricts too": ("ciphers", UNDONE, Sources._layers, "self.log.lost_depth + 1", "1", ONCE),
+    "only a decided change ends it": (
+        "ciphers", UNDONE, Sources._of_ledger, "settled = log.decided_size", "settled = MAX_INTEGER", ONCE
+    ),
     "only a later change ends it": ("ciphers", UNDONE, Kept._is_new, "issued_at > since", "issued_at > 0", ONCE),
     "a later change does end it": (
         "ciphers", STUCK, Kept._is_new, "issued_at > since", "issued_at < 0", "3, continue"
@@ -33,15 +35,15 @@ DEFENCES = {
         "unlisted_grants", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False", "grant later, continue, sign"
     ),
     "a lost first push ends older grants": (
-        "unlisted_grants", UNDONE, Rights.require_grant, "restricting(topic)", "restricting(topic)[:1]",
+        "unlisted_grants", UNDONE, Rights._check_grant, "view.entry(topic)", "view.log.newest(topic)",
         "push another, continue, push",
     ),
     "a lost second push ends them for good": (
-        "unlisted_grants", UNDONE, Rights.require_grant, "has(replaced(", "newest(replaced(",
+        "unlisted_grants", UNDONE, Rights._check_unlisted_grant, "has(replaced(", "log.newest(replaced(",
         "push, push another, continue, push",
     ),
     "a lost revocation stops a withheld list": (
-        "services", UNDONE, Rights.require_service, "each.means != lists[0].means", "False", "withdraw, continue, sign"
+        "services", UNDONE, Rights._check_service, "view.has(cleared(*named))", "False", "withdraw, continue, sign"
     ),
     "only a refusal ends a refusal": (
         "approvals", UNDONE, Kept._supersedes, "if kept.means.startswith(REFUSED)", "if False", "refuse, continue, sign"
@@ -67,16 +69,16 @@ DEFENCES = {
     "statements name what is held back": ("ciphers", FALSE, Kept._in_force, "if each is not None", "if False", ONCE),
     # After a lost approval, its kept mark refuses too. So only a log that has lost none shows this defence.
     "the log's own refusal counts": (
-        "approvals", FALSE, Approvers._in_force, "(approval.topic))", "(approval.topic)[1:])", "continue, refuse"
+        "approvals", FALSE, Approvers._in_force, "not view.value(", "0 and view.value(", "continue, refuse"
     ),
     "each digest of a data set counts": (
-        "unlisted_grants", HIDDEN, Rights.require_grant, "restricting(topic)", "restricting(topic)[-1:]",
+        "unlisted_grants", HIDDEN, *ONLY_LOST,
         "push, continue, sign",
     ),
-    "each oldest epoch counts": ("ciphers", HIDDEN, _oldest, "restricting(topic)", "restricting(topic)[-1:]", ONCE),
-    "each erasure counts": ("erasures", HIDDEN, Changes.require_not_erased, "epoch)))", "epoch))[-1:])", ONCE),
+    "each oldest epoch counts": ("ciphers", HIDDEN, *ONLY_LOST, ONCE),
+    "each erasure counts": ("erasures", HIDDEN, *ONLY_LOST, ONCE),
     "each certificate counts": (
-        "certificates", UNDONE, CeremonySeat.span, "(key_id)))", "(key_id))[:2])",
+        "certificates", UNDONE, Sources._layers, "self.log.lost_depth + 1", "min(2, self.log.lost_depth + 1)",
         "make epoch 3, continue, make epoch 4, continue",
     ),
 }  # fmt: skip

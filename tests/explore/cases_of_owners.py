@@ -6,14 +6,15 @@ from keyquorum.cluster.heirs import earlier_identities
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, Withdrawal
 from keyquorum_core.changes.transfers import walk_givers
-from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.decide.owners.names import Names
+from keyquorum_custodian.decide.release import rights
+from keyquorum_custodian.decide.release.rights import Rights
 
 DEFENCES = {
     # Each has a seed that finds the fault, and the edit with its story. If the moves change, the search goes on from
     # that seed, and prints the new one.
     "an heir lists only its own grants": (
-        135, Rights.require_grant, "for each in heirs", "for each in ()", "transfer forge_grants"
+        135, rights._check_listed_grant, "if view.value(", "if 0 and view.value(", "transfer forge_grants"
     ),
     "an heir adds no service": (
         27, ServiceValue.effect, "self.signer is not None", "False", "transfer forge_services"
@@ -22,7 +23,9 @@ DEFENCES = {
         1669, DataSetValue._inherited, "else set()", "else set(before.grants)",
         "forge_grants transfer remove forge_grants",
     ),
-    "an entry must be true": (283, Rights.require_grant, "any(entry", "any(0 and entry", "forge_grants transfer grant"),
+    "an entry must be true": (
+        283, rights._check_listed_grant, "if ListedGrant", "if 0 and ListedGrant", "forge_grants transfer grant"
+    ),
     "a revocation by name ends the ids": (
         0, Withdrawal.effect, "listed is not None", "False", "create revoke_name forge_services"
     ),
@@ -33,25 +36,25 @@ DEFENCES = {
         0, ServiceListing.end_services, "secrets.token_hex(16)", "''", "create revoke_name create revoke_name"
     ),
     "a revocation outlasts a transfer": (
-        14, Control._holders, "[present, ", "[", "grant rejoin revoke_id transfer"
+        14, Names.holders, "[present, ", "[", "grant rejoin revoke_id transfer"
     ),
     "and the revoker's retirement": (
-        3, Control._holders, "_retired_in(givers)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
+        3, Names.holders, "_retired_in(givers)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
     ),
     "a service's revocation too": (
-        14, Rights.require_service_passed_on, "control.holders(owner)", "[]",
+        14, rights._check_service_passed_on, "_require_not_revoked(", "(",
         "create rejoin revoke_id transfer"
     ),
     "also at an agent": (
-        14, Rights.passed_on, "self.require_service_passed_on", "", "create rejoin revoke_id transfer"
+        14, Rights._require_inherited, "names: _check_service_passed_on", "names: ", "create rejoin revoke_id transfer"
     ),
-    "and its update": (18, Control._rivals, "step.heir == name", "False", "create rejoin create update transfer"),
-    "and a push": (14, Rights._require_unused, "topic.tag, joined", "topic.tag, 0", "grant rejoin push transfer"),
+    "and its update": (18, Names.rivals, "step.heir == name", "False", "create rejoin create update transfer"),
+    "and a push": (14, rights._require_unused, "topic, joined)", "topic, 0)", "grant rejoin push transfer"),
     "and a removal by digest": (
-        14, Rights._require_unused, "self._changes.has(withdrawal)", "False", "grant rejoin remove_earlier transfer"
+        14, rights._require_unused, "view.has(withdrawal)", "False", "grant rejoin remove_earlier transfer"
     ),
     "also if a third owner inherits from both": (
-        56, Control._rivals, "signer.fingerprint not in other", "holder.fingerprint in list(own)[1:]",
+        56, Names.rivals, "signer.fingerprint not in other", "holder.fingerprint in list(own)[1:]",
         "create rejoin create update transfer transfer",
     ),
     "an heir revokes in each chain": (
@@ -60,6 +63,6 @@ DEFENCES = {
     "and removes in each": (
         81, walk_givers, "of_any_heir=True))", "of_any_heir=True))[:1]", "grant transfer transfer remove"
     ),
-    "a thief's rights stop": (2, Control.require_signature, "step.by_operators", "False", "grant transfer"),
+    "a thief's rights stop": (2, Names.require_signature, "step.by_operators", "False", "grant transfer"),
     "a member lists no grant": (0, DataSetValue.effect, "self.grants and", "False and", "team grant member_signs"),
 }  # fmt: skip

@@ -172,7 +172,7 @@ class World(NamedTuple):
         """The owners that are revoked."""
         return (OTHER, ALICE)[: len(self.older)]
 
-    def run(self, custodian, given=b"", source=Source.OPERATOR):
+    def run(self, custodian, given=b"", source=Source.PIN):
         return _run(custodian, self.upgraded, self.newest, self.marked, given, source)
 
     def with_seat(self, at, seat):
@@ -276,7 +276,7 @@ class Search:
         custodian, peers = world.seats[at].custodian, [world.seats[each].custodian for each in heard]
         for peer in peers:
             if peer.document in (*world.older, *world.changes):  # it takes no change that the ledger lacks
-                custodian = world.run(custodian, peer.document, Source.TESTIMONY)
+                custodian = world.run(custodian, peer.document, Source.LEDGER)
         if any(objects(peer.document, custodian.document) for peer in peers):
             return world.with_custodian(at, custodian)
         is_proved = len([each for each in peers if each.mark in (None, PROVED)]) == len(world.seats) - 1

@@ -19,9 +19,9 @@ from keyquorum_core.ceremony.states import State as Stage
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
 from keyquorum_custodian.backup import rejoin
-from keyquorum_custodian.ceremonies import make_checks
 from keyquorum_custodian.ceremonies.rebuild import Rebuilding
 from keyquorum_custodian.ceremonies.steps import Steps
+from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.keystore.records import SeedRecords, plain
 from tests.explore.machine import Machine, repeatable
 from tests.explore.messages import Move, write_making
@@ -154,7 +154,7 @@ def test_without_checks_of_repeated_messages_it_finds_seeds_given_to_a_stranger(
         seat, row = self._seat, self._seat.row(ceremony_id)
         plan = CeremonyPlan.parse(row.plan) if row.state is Stage.GIVEN else seat.plan(row, Stage.GIVEN)
         to = self._open_request(plan, request)
-        seeds = await seat.seeds(seat.keystore.epoch(plan.key_id, plan.epoch))
+        seeds = seat.keystore.held_seeds(seat.keystore.epoch(plan.key_id, plan.epoch))
         if row.state is not Stage.GIVEN:
             with seat.keystore.transaction():
                 seat.keystore.move_ceremony(ceremony_id, Stage.GIVEN, seat.now())

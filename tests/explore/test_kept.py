@@ -76,7 +76,7 @@ def test_no_order_of_notices_erases_an_epoch_that_its_owner_keeps(families):
 @pytest.mark.parametrize(
     ("promise", "edit"),
     [
-        (notices.ERASED, (Destroying.carry_out, "self._was_stopped(erasure)", "False")),
+        (notices.ERASED, (Destroying.carry_out, "was_stopped(seat, erasure)", "False")),
         (notices.ERASED, (Kept.keep, "self._overtaken(earlier)", "()")),
         (notices.ERASED, (Kept.keep, "!= owners.Notice.KIND", "!= 0")),
         (notices.FORGOTTEN, (Following._store, "index < log.keys_followed", "False")),

@@ -113,7 +113,7 @@ class Story:
         self.is_revoked, self.older = True, self.listed(1)
         for node in self.committee.nodes.values():
             if not node.restore_state.restored:
-                node.gate.revoked_grants.add(ending, self.committee.clock.now)
+                node.revoked_grants.add(ending, self.committee.clock.now)
                 node.bulletins.accept(self.older)
 
     def restore(self):

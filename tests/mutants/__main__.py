@@ -17,6 +17,8 @@ from tests.mutants.search import search
 from tests.tiers import has_quick_tests
 
 TARGETS = (
+    "keyquorum_custodian.decide",
+    "keyquorum_custodian.keys.seeds",
     # the gate
     "keyquorum_custodian.release",
     "keyquorum_custodian.legacy.older_list",

@@ -14,7 +14,8 @@ from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.proofs import consistency_proof, inclusion_proof, reader_of, tree_root
 from keyquorum_core.ledger.tlog_proof import TlogProof
-from keyquorum_custodian.ledger.witness import CheckpointUpdate, Inclusion, Tail, Witness
+from keyquorum_custodian.decide.release.request import Inclusion
+from keyquorum_custodian.ledger.witness import CheckpointUpdate, Tail, Witness
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 __all__ = ["MemoryLog", "update_message"]

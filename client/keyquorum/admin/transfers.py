@@ -364,8 +364,8 @@ class TransferMethods:
         if not value.heir:
             return value.change(roster, now)
         statements = (await self._changes().read([value.topic, mark, *map(heirs_name, value.names)])).statements
-        if means := statements.newest(mark).means:
-            raise retired_error(Step.parse(means))
+        if step := mark.read(statements.newest(mark)):
+            raise retired_error(step)
         value.require_names(statements.newest)
         return value.change(roster, now, statements.newest(value.topic).digest, _last_moment(statements, now, seconds))
 
@@ -398,8 +398,8 @@ class TransferMethods:
         stops = [mark, *map(revoked, value.names)]
         statements = (await changes.ask([*stops, acceptance_topic(digest)], [digest])).statements
         state, earliest, ending = "cancelled", 0, False
-        if statements.newest(mark).means == waiting.OVER:
-            ending = statements.decided(mark).means != waiting.OVER
+        if mark.read(statements.newest(mark)).is_over:
+            ending = not mark.read(statements.decided(mark)).is_over
             state = "waiting" if ending else "done"
         elif value.heir and still_waits(statements, digest, "whether the transfer waits"):
             state = "waiting"
@@ -431,8 +431,8 @@ async def _warn_of_lost_name(changes: Changes, value: Transfer) -> None:
 
 async def _require_not_retired(changes: Changes, identity: PublicIdentity) -> None:
     mark = retired(identity.fingerprint)
-    if means := (await changes.read([mark])).statements.newest(mark).means:
-        raise retired_error(Step.parse(means))
+    if step := mark.read((await changes.read([mark])).statements.newest(mark)):
+        raise retired_error(step)
 
 
 def _last_moment(statements: Statements, now: int, seconds: int) -> int:

@@ -17,7 +17,7 @@ from keyquorum_core.ceremony.certified import read_certificate, verify_certifica
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
-from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
 from keyquorum_core.changes.real_epochs import ClaimedEpoch, has_erased
 from keyquorum_core.changes.statement import MAX_ASKED, Statement
 from keyquorum_core.changes.topics import Topic
@@ -296,7 +296,9 @@ async def _ask(
 
 def _asked(records: Sequence[KeyRecord], profile: Profile) -> tuple[list[Topic], list[str], list[str]]:
     """The topics, changes and keys of a question about these epochs."""
-    topics = [topic for each in records for topic in (key_topic(each.key_id), epoch_topic(each.key_id, each.epoch))]
+    topics: list[Topic] = [
+        topic for each in records for topic in (key_topic(each.key_id), epoch_topic(each.key_id, each.epoch))
+    ]
     digests, keys = [each.certificate_sha256 for each in records], [each.key_id for each in records]
     for each in records:
         if may_be_older(each, profile):
@@ -350,7 +352,8 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
         return profile.quorum.is_qualified([name for name, each in statements.current.items() if holds(each)])
 
     with suppress(KeyquorumError):  # first, because the coordinator can withhold the next certificate
-        decided = Span.parse(statements.decided(key_topic(found.key_id)).means).last
+        topic = key_topic(found.key_id)
+        decided = topic.read(statements.decided(topic)).last
         profile.note_end(found.key_id, decided - 1, statements.roster)
     entered = statements.newest(key_topic(found.key_id)).digest
     claimed = _claimed(found)
@@ -438,8 +441,8 @@ def _is_gone(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum) -> b
 
 def imported_newest(statements: Statements, key_id: str) -> str:
     """``NUMBER/DIGEST`` of the epoch that the ledger has imported as the key's newest, if any. Raises ``NO_QUORUM``."""
-    means = statements.newest(old_key(key_id)).means
-    return means if "/" in means else ""
+    imported = old_key(key_id).read(statements.newest(old_key(key_id)))
+    return str(imported) if imported.certificate else ""
 
 
 def is_imported_as_newest(found: KeyRecord, statements: Statements, quorum: Quorum) -> bool:

@@ -94,9 +94,9 @@ async def require_still_delegated(changes: Reader, manifest: Manifest, clock: Ca
             next_step=f"The holder of {manifest.owner}'s key must repeat it.",
         )
     # In a fork, the coordinator could list the member again with a withheld change.
-    last, _, not_after = statements.decided(mark).means.partition("/")
+    last, not_after = mark.read(statements.decided(mark))
     end = ended(manifest.owner_identity, last)
-    if not last or (await changes.read([end])).statements.latest(end).digest or clock() >= int(not_after):
+    if not last or (await changes.read([end])).statements.latest(end).digest or clock() >= not_after:
         raise no_delegation(manifest.owner, name)
 
 

@@ -180,7 +180,7 @@ class Listing:
             # A hidden attempt may have ended some already.
             ending.extend(each.id for each in others if each.overlaps(new) and each.id not in ending)
             kept = [each for each in others if each.id not in ending]
-            time = int(reading.statements.newest(latest).means or 0)
+            time = latest.read(reading.statements.newest(latest))
             if new not in value.grants:
                 time = max(time, new.issued_at, int(self._session.clock()))
             listed = {*value.ids, *ending, new.id}

@@ -19,7 +19,7 @@ from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.changes.epochs import Span, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import epoch_topic, key_topic
 from keyquorum_core.changes.real_epochs import has_erased
 from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
 from keyquorum_core.encoding.names import MAX_EPOCHS
@@ -95,7 +95,7 @@ class LostEpochs:
         statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
         # A void certificate can have valid signatures too. So start at the decided one: each names the one before.
         newest = statements.decided(topic)
-        digest, span = newest.digest, Span.parse(newest.means)
+        digest, span = newest.digest, topic.read(newest)
         # Of imported epochs, the ledger has only the digests.
         wanted = {each for each in numbers if span.first <= each <= span.last}
         while wanted:

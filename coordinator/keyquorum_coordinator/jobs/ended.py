@@ -89,5 +89,5 @@ def _has_ended(grant: Grant, header: DataSetHeader, state: State) -> bool:
         return False
     if state.newest(replaced(about.owner_identity, about.owner, about.name)) is not None:
         return True
-    later = state.newest(granted(about.owner_identity, header.digest, grant.to))
-    return later is not None and grant.issued_at <= int(later.means)
+    later = granted(about.owner_identity, header.digest, grant.to)
+    return state.newest(later) is not None and grant.issued_at <= later.read(state.newest(later))

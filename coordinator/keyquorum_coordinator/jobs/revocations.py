@@ -40,7 +40,7 @@ from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import Claimed
 from keyquorum_core.changes.delegations import STORE
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import document_topic
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type
 from keyquorum_core.datasets.deletion import Deletion
@@ -67,7 +67,7 @@ __all__ = ["MAX_RELAYED", "Withdrawals"]
 MAX_RELAYED: Final = 3 << 20
 """Most bytes of an envelope that fit into one message. Operators must give a larger one to custodians as a file."""
 _EVERY_SECONDS: Final = 5.0
-_TOPIC: Final = Topic(REVOCATIONS.name)
+_TOPIC: Final = document_topic(REVOCATIONS.name)
 
 _log = logger()
 
@@ -168,12 +168,12 @@ class Withdrawals:
         cannot follow that list, and as :class:`Authority`."""
         newest = await self.authority.newest(_TOPIC, sure=sure)
         stored = await self._database.read(_version)
-        if newest is None or (stored is not None and int(newest.means) <= stored[0]):
+        if newest is None or (stored is not None and _TOPIC.read(newest) <= stored[0]):
             return
         if newest.digest != self._unusable:
             await self._take(newest.digest)
         if offered is not None:
-            check_successor(offered, int(newest.means), newest.digest)
+            check_successor(offered, _TOPIC.read(newest), newest.digest)
 
     async def _take(self, digest: str) -> None:
         """Store the ledger's list, if it is well formed and has the signatures of the present operators."""

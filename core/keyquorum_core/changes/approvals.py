@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, ClassVar, Final, NamedTuple
 
 from keyquorum_core.changes.owner_value import OwnerValue
-from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor
+from keyquorum_core.changes.state import Effect, State, meaning, require_in_time, require_predecessor
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.members import Sha256, Time, binary, string, text, texts
@@ -24,6 +24,7 @@ __all__ = [
     "Approval",
     "ApprovalRequest",
     "Asker",
+    "Vote",
     "approved",
     "decision",
 ]
@@ -36,6 +37,22 @@ REFUSED: Final = "refused: "
 """A decision means :data:`APPROVED`, or this text with the reason after it."""
 REPLACED: Final = "replaced: "
 """An approval means this, and the digest of another request, once its signer has approved that one for the scope."""
+
+
+class Vote(NamedTuple):
+    """One person's decision about a request. All members are unset before there is one."""
+
+    is_approved: bool = False
+    refusal: str = ""
+    replaced_by: str = ""
+
+    @staticmethod
+    def parse(text: str) -> Vote:
+        if text.startswith(REFUSED):
+            return Vote(refusal=text.removeprefix(REFUSED))
+        if text.startswith(REPLACED):
+            return Vote(replaced_by=text.removeprefix(REPLACED))
+        return Vote(is_approved=text == APPROVED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,9 +81,9 @@ def approved(approver: PublicIdentity, scope: str) -> Topic:
     return Topic("approved", scope, approver)
 
 
-def decision(request: str, approver_sha256: str) -> Topic:
+def decision(request: str, approver_sha256: str) -> Topic[Vote]:
     """One person's decision about the request with this digest."""
-    return Topic(Approval.KIND, f"{request}/{approver_sha256}")
+    return Topic(Approval.KIND, f"{request}/{approver_sha256}", parse=Vote.parse)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +133,7 @@ class Approval(OwnerValue):
     refusal: Annotated[str, string(200, 0)] = ""
 
     @property
-    def topic(self) -> Topic:
+    def topic(self) -> Topic[Vote]:
         return decision(self.request, self.identity.fingerprint)
 
     @property
@@ -128,17 +145,15 @@ class Approval(OwnerValue):
             return Effect(self.topic, change.digest, REFUSED + self.refusal)
         if not (self.scope and self.reason):
             raise MalformedError(Reason.MALFORMED, "an approval needs a scope and a reason")
-        before = state.newest(self.topic)
         # The coordinator could hold an approval back, and enter it after its signer has taken it back.
-        if before is not None and before.means.startswith(REFUSED):
+        if meaning(self.topic, state).refusal:
             raise RefusedError(Reason.REVOKED, "its signer has refused this request")
         last, marks = state.newest(self.follows), {self.follows: ""}
         # It could also enter it after a later approval, and so undo that one's earlier end, or its refusal.
         require_predecessor(change, last)
         require_in_time(change, state)
-        if last is not None and (earlier := Approval.of(last.content)).request != self.request:
-            # Custodians count only the newest approval of a scope. The earlier one must not look as if it counted.
-            decided = state.newest(earlier.topic)
-            if decided is not None and decided.means == APPROVED:
-                marks[earlier.topic] = REPLACED + self.request
+        earlier = None if last is None else Approval.of(last.content)
+        # Custodians count only the newest approval of a scope. The earlier one must not look as if it counted.
+        if earlier is not None and earlier.request != self.request and meaning(earlier.topic, state).is_approved:
+            marks[earlier.topic] = REPLACED + self.request
         return Effect(self.topic, change.digest, APPROVED, marks)

@@ -7,9 +7,10 @@ the ledger's time. So a cancellation is a change too. Whichever of the two comes
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Annotated, Final
 
-from keyquorum_core.changes.state import Effect, InForce, State, roster_in_force
+from keyquorum_core.changes.state import Effect, State, meaning, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import Bool, check_members, read_members, text, write_members
@@ -23,6 +24,7 @@ __all__ = [
     "COMPLETED",
     "KIND",
     "Cancellation",
+    "Ending",
     "ceremony_topic",
     "consent_topic",
     "judge_cancellation",
@@ -37,14 +39,22 @@ _MAX_ENVELOPE: Final = 16 << 10
 """It needs only one signature."""
 
 
-def ceremony_topic(ceremony_id: str) -> Topic:
+class Ending(StrEnum):
+    """How a ceremony, or a consent to it, has ended."""
+
+    OPEN = ""
+    CANCELLED = CANCELLED
+    COMPLETED = COMPLETED
+
+
+def ceremony_topic(ceremony_id: str) -> Topic[Ending]:
     """Means ``cancelled`` after an operator's cancellation, and ``completed`` after the ceremony's outcome."""
-    return Topic(KIND, ceremony_id)
+    return Topic(KIND, ceremony_id, parse=Ending)
 
 
-def consent_topic(ceremony_id: str) -> Topic:
+def consent_topic(ceremony_id: str) -> Topic[Ending]:
     """Means ``cancelled`` after a custodian has taken back its consent to an erasure."""
-    return Topic(KIND, f"{ceremony_id}/consent")
+    return Topic(KIND, f"{ceremony_id}/consent", parse=Ending)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,15 +96,14 @@ def open_cancellation(content: bytes, roster: Roster) -> tuple[Bulletin, Cancell
 def judge_cancellation(content: bytes, state: State) -> Effect:
     """The rule for cancellations."""
     change, found = open_cancellation(content, roster_in_force(state))
-    before = state.newest(ceremony_topic(found.ceremony_id))
     # Custodians may have erased the epoch already.
-    if before is not None and before.means == COMPLETED:
+    if meaning(ceremony_topic(found.ceremony_id), state) is Ending.COMPLETED:
         raise StateError(Reason.STATE, f"ceremony {found.ceremony_id} can no longer be cancelled", actual=COMPLETED)
     return Effect(found.topic, change.digest, CANCELLED)
 
 
-def require_not_cancelled(outcome: InForce | None) -> None:
-    """Raises :class:`StateError` (``STATE``) if this change of a ceremony's topic is a cancellation."""
+def require_not_cancelled(ending: Ending) -> None:
+    """Raises :class:`StateError` (``STATE``) for a ceremony or a consent that was cancelled."""
     # The coordinator could say that it has cancelled the ceremony, and keep its outcome for later.
-    if outcome is not None and outcome.means == CANCELLED:
+    if ending is Ending.CANCELLED:
         raise StateError(Reason.STATE, "the ceremony was cancelled first")

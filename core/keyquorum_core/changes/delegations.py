@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, ClassVar, Final
+from typing import TYPE_CHECKING, Annotated, ClassVar, Final, NamedTuple
 
 from keyquorum_core.attestation.formats.jwt import Token
 from keyquorum_core.changes.owner_value import OwnerValue, ended
@@ -44,6 +44,7 @@ __all__ = [
     "USE_DATA",
     "Delegation",
     "Delegations",
+    "Term",
     "delegated",
     "delegations_topic",
     "in_ledger",
@@ -75,11 +76,24 @@ def delegations_topic(owner: str, identity: PublicIdentity) -> Topic:
     return Topic(Delegations.KIND, owner, identity)
 
 
-def delegated(owner: str, identity: PublicIdentity, digest: str) -> Topic:
-    """The mark of a delegate that the owner has listed at any time, under this name.
+class Term(NamedTuple):
+    """A delegation's id and end. With it, other owners can ask whether the delegation has ended, without the list."""
 
-    It means :attr:`Delegation.term` of the last such delegation."""
-    return Topic("delegated", f"{owner}/{digest}", identity)
+    id: str = ""
+    not_after: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.id}/{self.not_after}"  # for programs
+
+    @staticmethod
+    def parse(text: str) -> Term:
+        delegation_id, _, not_after = text.partition("/")
+        return Term(delegation_id, int(not_after or 0))
+
+
+def delegated(owner: str, identity: PublicIdentity, digest: str) -> Topic[Term]:
+    """The mark of a delegate that the owner has listed at any time, under this name. It has the last delegation."""
+    return Topic("delegated", f"{owner}/{digest}", identity, parse=Term.parse)
 
 
 def undated(identity: PublicIdentity, delegation_id: str) -> Topic:
@@ -135,9 +149,8 @@ class Delegation:
         return hashlib.sha256(jcs.dumps(write_members(self))).hexdigest()[:32]
 
     @property
-    def term(self) -> str:
-        """``ID/NOT_AFTER``. With it, other owners can ask whether the delegation has ended, without the list."""
-        return f"{self.id}/{self.not_after}"  # for programs
+    def term(self) -> Term:
+        return Term(self.id, self.not_after)
 
     def digest(self, owner: PublicIdentity) -> str:
         """The ``delegate_sha256`` in the leaves of its releases."""
@@ -244,7 +257,7 @@ class Delegations(OwnerValue):
         terms = {
             delegated(self.owner, self.identity, each.digest(self.identity)): each.term for each in self.delegations
         }
-        marks = {topic: term for topic, term in terms.items() if meaning(topic, state) != term}
+        marks: dict[Topic, str] = {topic: str(term) for topic, term in terms.items() if meaning(topic, state) != term}
         lasting = [
             sealer(self.owner, self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions
         ]

@@ -14,7 +14,7 @@ from keyquorum_core.ceremony.certified import peek_plan, read_certificate, requi
 from keyquorum_core.ceremony.checks import check_present
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME
-from keyquorum_core.changes.cancellations import COMPLETED, ceremony_topic, consent_topic, require_not_cancelled
+from keyquorum_core.changes.cancellations import COMPLETED, Ending, ceremony_topic, consent_topic, require_not_cancelled
 from keyquorum_core.changes.standing import REVOKED_POLICIES, require_roster_not_revoked, revoked_roster
 from keyquorum_core.changes.state import Effect, State, meaning, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic
@@ -65,12 +65,13 @@ CATALOGUE: Final = Topic("catalogue", "epochs")
 """The mark whose history names all epochs: a certificate means ``KEY/EPOCH`` there, an erasure ``KEY/EPOCH erased``."""
 
 
-def key_topic(key_id: str) -> Topic:
-    return Topic(KEY, key_id)
+def key_topic(key_id: str) -> Topic[Span]:
+    return Topic(KEY, key_id, parse=Span.parse)
 
 
-def epoch_topic(key_id: str, epoch: int) -> Topic:
-    return Topic(EPOCH, f"{key_id}/{epoch}")
+def epoch_topic(key_id: str, epoch: int) -> Topic[bool]:
+    """Its value is whether the epoch is erased."""
+    return Topic(EPOCH, f"{key_id}/{epoch}", parse=lambda text: text == ERASED)
 
 
 # -- certificates ------------------------------------------------------------------------------------------------------
@@ -117,19 +118,19 @@ def judge_certificate(content: bytes, state: State) -> Effect:
         raise RefusedError(Reason.CEREMONY, "the certificate's plan makes no epoch", actual=plan.kind)
     # Two sets that are not deciding could each certify this number.
     check_present(plan, certificate.signers)
-    require_not_cancelled(state.newest(ceremony_topic(plan.ceremony_id)))
+    require_not_cancelled(meaning(ceremony_topic(plan.ceremony_id), state))
     before = state.newest(topic)
-    first, imported = plan.epoch, state.newest(old_key(plan.key_id))
+    first = plan.epoch
+    imported = meaning(old_key(plan.key_id), state)
     # For a new or unconfirmed key, only the signers have checked that it follows their newest epoch.
     if before is not None:
-        span = Span.parse(before.means)
+        span = topic.read(before)
         # The certificate of a ceremony that was given up must not replace a later epoch.
         _require_follows(plan, span.last, before.digest)
         first = span.first
-    elif imported is not None and "/" in imported.means:
-        number, digest = imported.means.split("/")
+    elif imported.certificate:
         # Custodians that missed a rotation of release 0.1 and corrupt ones could return to the epoch before it.
-        _require_follows(plan, int(number), digest)
+        _require_follows(plan, imported.epoch, imported.certificate)
     _require_unused(plan.ceremony_id, state)
     marks = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
     return Effect(topic, certificate.digest, str(Span(first, plan.epoch)), marks)
@@ -137,7 +138,7 @@ def judge_certificate(content: bytes, state: State) -> Effect:
 
 def _require_unused(ceremony_id: str, state: State) -> None:
     # Custodians that have forgotten an id could sign for it again. No one could cancel that, and seeds would mix.
-    if meaning(ceremony_topic(ceremony_id), state) == COMPLETED:
+    if meaning(ceremony_topic(ceremony_id), state) is Ending.COMPLETED:
         raise StateError(Reason.STATE, "another ceremony with this id is complete", actual=ceremony_id)
 
 
@@ -177,7 +178,7 @@ class Erasure:
         check_members(self, ERASURE)
 
     @property
-    def topic(self) -> Topic:
+    def topic(self) -> Topic[bool]:
         return epoch_topic(self.key_id, self.epoch)
 
     @staticmethod
@@ -240,8 +241,8 @@ def judge_erasure(content: bytes, state: State) -> Effect:
     if erasure.ordered_by is OrderedBy.POLICY:
         require_predecessor(change, state.newest(erasure.topic))
     require_in_time(change, state)
-    require_not_cancelled(state.newest(ceremony_topic(erasure.ceremony_id)))
-    require_not_cancelled(state.newest(consent_topic(erasure.ceremony_id)))
+    require_not_cancelled(meaning(ceremony_topic(erasure.ceremony_id), state))
+    require_not_cancelled(meaning(consent_topic(erasure.ceremony_id), state))
     _require_unused(erasure.ceremony_id, state)
     marks = {ceremony_topic(erasure.ceremony_id): COMPLETED, CATALOGUE: f"{erasure.topic.name} {ERASED}"}
     return Effect(erasure.topic, change.digest, ERASED, marks)

@@ -5,9 +5,8 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
 
-from keyquorum_core.changes.standing import REVOKED, REVOKED_POLICIES, first_named, renamed, revoked, revoked_roster
+from keyquorum_core.changes.standing import REVOKED_POLICIES, Standing, first_named, renamed, revoked, revoked_roster
 from keyquorum_core.changes.state import InForce, State, meaning
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import MalformedError
@@ -16,8 +15,6 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
 
 __all__ = ["lists_revoking_more", "marks_of", "require_entries_kept"]
-
-_LIFTED: Final = "lifted"
 
 
 def require_entries_kept(change: Bulletin, state: State) -> None:
@@ -53,11 +50,12 @@ def marks_of(change: Bulletin, state: State) -> dict[Topic, str]:
 
 
 def _of_revocations(listed: Revocations, state: State) -> dict[Topic, str]:
-    marks, topics = {}, {"owner": revoked, "roster": revoked_roster}
-    for means, entries in ((REVOKED, listed.revoked), (_LIFTED, listed.lifted)):
+    marks: dict[Topic, str] = {}
+    topics = {"owner": revoked, "roster": revoked_roster}
+    for standing, entries in ((Standing.REVOKED, listed.revoked), (Standing.LIFTED, listed.lifted)):
         for mark in (topics[target](subject) for target, subject in entries if target in topics):
-            if (meaning(mark, state) or _LIFTED) != means:
-                marks[mark] = means
+            if (meaning(mark, state) or Standing.LIFTED) is not standing:
+                marks[mark] = str(standing)
     policies = "".join(sorted(subject for target, subject in listed.revoked if target == "policy"))
     if (digest := policies and hashlib.sha256(policies.encode()).hexdigest()) != meaning(REVOKED_POLICIES, state):
         marks[REVOKED_POLICIES] = digest

@@ -6,15 +6,15 @@ Each names its owner's whole identity, which is part of its topic. So it is vali
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, ClassVar, Final, NamedTuple
 
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger, undated
-from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
+from keyquorum_core.changes.epochs import epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.state import Effect, State, meaning, require_in_time
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import Topic, number
 from keyquorum_core.changes.transfers import require_in_control, retired
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -48,6 +48,7 @@ __all__ = [
     "ListedGrant",
     "ListedService",
     "Notice",
+    "NoticeVersion",
     "OwnerValue",
     "ServiceValue",
     "Withdrawal",
@@ -75,12 +76,12 @@ _ID: Final = text("[0-9a-f]{32}")
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 
 
-def data_set_topic(identity: PublicIdentity, owner: str, name: str) -> Topic:
+def data_set_topic(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
     """What a data set's name means, with its grants. An heir has one for each owner's name."""
     return Topic(DataSetValue.KIND, f"{owner}/{name}", identity)
 
 
-def service_topic(identity: PublicIdentity, owner: str, name: str) -> Topic:
+def service_topic(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
     """The list of the services with this name. An heir has one for each owner's name."""
     return Topic(ServiceValue.KIND, f"{owner}/{name}", identity)
 
@@ -90,7 +91,7 @@ def withdrawn(identity: PublicIdentity, owner: str, name: str) -> Topic:
     return Topic("withdrawn", f"{owner}/{name}", identity)
 
 
-def cleared(identity: PublicIdentity, owner: str, name: str) -> Topic:
+def cleared(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
     """The mark that means a running hash of all revocations of a service's name. Its next list must name that."""
     return Topic("cleared", f"{owner}/{name}", identity)
 
@@ -100,33 +101,48 @@ def removal_id(data_sha256: str) -> str:
     return Topic("removal", data_sha256).tag[:32]
 
 
-def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic:
+def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic[int]:
     """The mark that means when a grant was last listed. It ends earlier grants that were never listed."""
-    return Topic("granted", f"{data_sha256}/{to}", owner)
+    return Topic("granted", f"{data_sha256}/{to}", owner, parse=number)
 
 
-def listed_by(owner: PublicIdentity, grant_id: str) -> Topic:
+def listed_by(owner: PublicIdentity, grant_id: str) -> Topic[str]:
     """The mark that means the fingerprint of the heir that has added this grant to a list, or changed its entry."""
     return Topic("listed-by", grant_id, owner)
 
 
-def kept(identity: PublicIdentity, owner: str, key_id: str, epoch: int, file_id: str) -> Topic:
-    """The mark that means ``NUMBER/CHANGE`` of the notice that counts for an owner's small ciphertexts.
+class NoticeVersion(NamedTuple):
+    """A notice's number, and its kind of change. Of two notices, the greater one counts."""
+
+    number: int = 0
+    change: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.number}/{self.change}"
+
+    @staticmethod
+    def parse(text: str) -> NoticeVersion:
+        digits, _, change = text.partition("/")
+        return NoticeVersion(number(digits), change)
+
+
+def kept(identity: PublicIdentity, owner: str, key_id: str, epoch: int, file_id: str) -> Topic[NoticeVersion]:
+    """The mark of the notice that counts for an owner's small ciphertexts.
 
     Custodians store a notice under its owner's name, and an heir has several."""
-    return Topic("kept", f"{owner}/{key_id}/{epoch}/{file_id}", identity)
+    return Topic("kept", f"{owner}/{key_id}/{epoch}/{file_id}", identity, parse=NoticeVersion.parse)
 
 
-def releasing(key_id: str, epoch: int, file_id: str) -> Topic:
+def releasing(key_id: str, epoch: int, file_id: str) -> Topic[str]:
     """The mark of the last notice that began to release an epoch of small ciphertexts. It means its signer."""
     return Topic("releasing", f"{key_id}/{epoch}/{file_id}")
 
 
-def cipher_topic(identity: PublicIdentity, owner: str, key_id: str, name: str) -> Topic:
+def cipher_topic(identity: PublicIdentity, owner: str, key_id: str, name: str) -> Topic[int]:
     """The topic that means the oldest epoch that may decrypt the small ciphertexts with this name.
 
     An heir has several owners' names, each with ciphertexts of its own."""
-    return Topic(CipherValue.KIND, f"{owner}/{key_id}/{name}", identity)
+    return Topic(CipherValue.KIND, f"{owner}/{key_id}/{name}", identity, parse=number)
 
 
 def replaced(identity: PublicIdentity, owner: str, name: str) -> Topic:
@@ -191,23 +207,28 @@ class DataSetValue(OwnerValue):
 
     def effect(self, change: Bulletin, state: State) -> Effect:
         named = state.newest(self.topic)
+        digest_before = self.topic.read(named)
         if self.delegate is not None:
             _storing(self, self.delegate, state).require_name(self.name)
             # A member could have the team's next rewrap move the data to another key.
-            if named is not None and named.means == self.digest != "" and self.of(named.content).key_id != self.key_id:
+            if (
+                named is not None
+                and digest_before == self.digest != ""
+                and self.of(named.content).key_id != self.key_id
+            ):
                 raise RefusedError(Reason.DELEGATION, "a member cannot change the key of a data set that has a name")
             # A member could bring back a grant that the owner has signed, and has not listed.
             if self.grants and set(self.grants) != self._inherited(state):
                 raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
         marks = dict(OwnerValue.effect(self, change, state).marks)
-        if not self.digest or (named is not None and named.means != self.digest):
+        if not self.digest or (named is not None and digest_before != self.digest):
             marks[replaced(self.identity, self.owner, self.name)] = ""
         inherited = self._inherited(state) if self.grants else set()
         # A grantee chooses the date of its request. An early one would keep its wider grant of release 0.2 alive.
         for time, to in sorted((max(e.issued_at, change.issued_at), e.to) for e in self.grants if e not in inherited):
             mark = granted(self.identity, self.digest, to)
             # Clients find the list by this mark's change. With a late date, a giver could keep it at a decoy.
-            marks[mark] = str(max(time, int(meaning(mark, state) or 0)))
+            marks[mark] = str(max(time, meaning(mark, state)))
         if self.signer is not None:
             # The ledger has no grants, so the gate compares their signers with this mark.
             for each in self.grants:
@@ -250,7 +271,7 @@ class ServiceValue(OwnerValue):
         return service_topic(self.identity, self.owner, self.name)
 
     @property
-    def cleared(self) -> Topic:
+    def cleared(self) -> Topic[str]:
         return cleared(self.identity, self.owner, self.name)
 
     @property
@@ -309,7 +330,9 @@ class Withdrawal(OwnerValue):
             before, listed = meaning(cleared(*named), state), state.newest(service_topic(*named))
             # With only the last digest, a continuation could move a revocation in front of the one that a list names.
             marks[cleared(*named)] = H("keyquorum/v1/cleared", before.encode(), change.digest.encode()).hex()
-            if listed is not None and listed.means == before:  # otherwise an earlier revocation has ended them
+            if (
+                listed is not None and service_topic(*named).read(listed) == before
+            ):  # otherwise an earlier revocation has ended them
                 ids |= ServiceValue.of(listed.content).ids
         return Effect(self.topic, change.digest, marks=marks | {ended(self.identity, each): "" for each in sorted(ids)})
 
@@ -333,7 +356,7 @@ class Notice(OwnerValue):
             raise MalformedError(Reason.MALFORMED, "the data notice is of another owner", expected=self.owner)
 
     @property
-    def topic(self) -> Topic:
+    def topic(self) -> Topic[bool]:
         return epoch_topic(self.notice.key_id, self.notice.epoch)
 
     def effect(self, change: Bulletin, state: State) -> Effect:
@@ -347,9 +370,8 @@ class Notice(OwnerValue):
             # A member who was given some data could release the epoch for all files, or withdraw the team's date.
             if not self.notice.files and (found.names or found.classifications):
                 raise RefusedError(Reason.DELEGATION, "a member with only some of the data must name the files")
-        before = state.newest(self.topic)
         # The owner would rely on an epoch that custodians are about to erase.
-        if before is not None and before.means == ERASED:
+        if meaning(self.topic, state):
             raise too_late(self.notice)
         require_in_time(change, state)
         return Effect(self.topic, change.digest, marks=self._slot_marks(change.digest, state))
@@ -386,19 +408,19 @@ class Notice(OwnerValue):
 
     def _kept_marks(self, state: State) -> dict[Topic, str]:
         """The marks that this notice sets when it takes effect."""
-        notice, marks = self.notice, {}
+        notice = self.notice
+        marks: dict[Topic, str] = {}
         for file_id in notice.slot_files:
             mark = kept(self.identity, self.owner, notice.key_id, notice.epoch, file_id)
-            before = state.newest(mark)
-            number, _, word = ("0" if before is None else before.means).partition("/")
+            current = meaning(mark, state)
             # Notices can enter in any order. The mark must mean the one that custodians count.
-            if (notice.number, notice.change) > (int(number), word):
+            if NoticeVersion(notice.number, notice.change) > current:
                 # Anyone can sign as a delegate. With a date in the future, its mark would outlast the owner's notices.
-                counted = number if self.delegate is not None and notice.change == REGISTER else notice.number
-                marks[mark] = f"{counted}/{notice.change}"
+                is_unproven = self.delegate is not None and notice.change == REGISTER
+                marks[mark] = str(NoticeVersion(current.number if is_unproven else notice.number, notice.change))
             elif notice.waits:
                 # Custodians lower a number from the future, so they may count this release. Ciphers must then register.
-                marks[mark] = f"{number}/{notice.change}"
+                marks[mark] = str(NoticeVersion(current.number, notice.change))
         return marks
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import cancellations, decided, epochs, handover, operators_lists, owners, transfers, waiting
 from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor, roster_in_force
-from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
+from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic, document_topic
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
@@ -132,11 +132,11 @@ def _judge_roster(content: bytes, state: State) -> Effect:
 # -- bulletins ---------------------------------------------------------------------------------------------------------
 
 
-def operators_topic(change: Bulletin) -> Topic:
+def operators_topic(change: Bulletin) -> Topic[int]:
     """The topic of a change that operators sign."""
     if change.kind == "policy" and change.body.get("seat") == "coordinator":
-        return Topic(change.kind, "coordinator")
-    return Topic(change.kind)
+        return document_topic(change.kind, "coordinator")
+    return document_topic(change.kind)
 
 
 def _name_bulletin(content: bytes) -> Named:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Final
 
 from keyquorum_core.changes.state import State, meaning, roster_in_force
@@ -11,6 +12,7 @@ from keyquorum_core.errors import Reason, RefusedError
 __all__ = [
     "REVOKED",
     "REVOKED_POLICIES",
+    "Standing",
     "first_named",
     "renamed",
     "require_not_revoked",
@@ -19,27 +21,37 @@ __all__ = [
     "revoked_roster",
 ]
 
+
+class Standing(StrEnum):
+    """What the operators' lists last said about an owner or a roster."""
+
+    UNLISTED = ""
+    REVOKED = "revoked"
+    LIFTED = "lifted"
+
+
 REVOKED: Final = "revoked"
-REVOKED_POLICIES: Final = Topic("revoked-policy", "all")
+"""The text of :attr:`Standing.REVOKED` in statements."""
+REVOKED_POLICIES: Final[Topic[str]] = Topic("revoked-policy", "all")
 """The mark that means a digest of all revoked policy bundles. It means nothing if there are none."""
 
 
-def revoked(fingerprint: str) -> Topic:
+def revoked(fingerprint: str) -> Topic[Standing]:
     """The mark of the last list that revoked this owner, or lifted its revocation."""
-    return Topic("revoked-owner", fingerprint)
+    return Topic("revoked-owner", fingerprint, parse=Standing)
 
 
-def revoked_roster(digest: str) -> Topic:
+def revoked_roster(digest: str) -> Topic[Standing]:
     """The same for a roster."""
-    return Topic("revoked-roster", digest)
+    return Topic("revoked-roster", digest, parse=Standing)
 
 
-def first_named(name: str) -> Topic:
+def first_named(name: str) -> Topic[str]:
     """The mark that means the digest of the first request to join that got this owner's name."""
     return Topic("named", name)
 
 
-def renamed(name: str) -> Topic:
+def renamed(name: str) -> Topic[str]:
     """The mark that means the digest of the request to which the name has passed last. That can be the first one."""
     return Topic("renamed", name)
 
@@ -47,7 +59,7 @@ def renamed(name: str) -> Topic:
 def require_not_revoked(fingerprint: str, state: State) -> None:
     """Raises :class:`RefusedError` (``REVOKED``)."""
     # Someone who has left, or a thief, still has the owner's key.
-    if meaning(revoked(fingerprint), state) == REVOKED:
+    if meaning(revoked(fingerprint), state) is Standing.REVOKED:
         raise RefusedError(Reason.REVOKED, "the operators revoked this owner", actual=fingerprint)
 
 
@@ -55,5 +67,5 @@ def require_roster_not_revoked(state: State) -> None:
     """Raises :class:`RefusedError` (``REVOKED``) if the ledger's newest roster is revoked."""
     digest = roster_in_force(state).digest
     # The coordinator could keep what its custodians have signed, and withhold the next roster.
-    if meaning(revoked_roster(digest), state) == REVOKED:
+    if meaning(revoked_roster(digest), state) is Standing.REVOKED:
         raise RefusedError(Reason.REVOKED, "the operators revoked the ledger's roster", actual=digest)

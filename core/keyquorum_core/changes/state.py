@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
@@ -23,6 +23,7 @@ __all__ = [
     "verify_custodians_word",
 ]
 
+T = TypeVar("T")
 _MAX_WORD: Final = 16 << 10
 """A custodian's word needs only one signature."""
 
@@ -35,7 +36,7 @@ class Effect:
     digest: str
     """SHA-256 of its payload, in hex. The next change names it."""
     means: str = ""
-    """Its value in a few characters, such as a data set's digest. Statements repeat this for callers that must not
+    """The stored text of its value, which :meth:`Topic.read` reads. Statements repeat it for callers that must not
     get the whole change."""
     marks: Mapping[Topic, str] = field(default_factory=dict)
     """Other topics whose newest change it becomes, each with what it means there. They record facts that outlast the
@@ -44,7 +45,8 @@ class Effect:
 
 @dataclass(frozen=True, slots=True)
 class InForce:
-    """A valid change. ``index`` is the number of its leaf."""
+    """A valid change, as an entry of a topic. ``index`` is the number of its leaf. :meth:`Topic.read` gives its
+    value."""
 
     digest: str
     means: str
@@ -74,10 +76,9 @@ class State(Protocol):
     def newest(self, topic: Topic) -> InForce | None: ...
 
 
-def meaning(topic: Topic, state: State) -> str:
-    """Empty if the topic has no change."""
-    found = state.newest(topic)
-    return "" if found is None else found.means
+def meaning(topic: Topic[T], state: State) -> T:
+    """The topic's newest value."""
+    return topic.read(state.newest(topic))
 
 
 def roster_in_force(state: State) -> Roster:

@@ -1,24 +1,48 @@
-"""Topics. Each change belongs to one, and at most one change is in force in each."""
+"""Topics: the keys of the state that the ledger's changes build.
+
+Invariants:
+
+- Each change belongs to one topic, and at most one change is in force in each.
+- A value is stored and stated as a short text. Only its topic's type reads that text. The empty text is the value of a
+  topic without a change.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, cast
 
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.transcript import H
 
-__all__ = ["ROSTER", "UPGRADED", "Topic"]
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    T = TypeVar("T", covariant=True, default=Any)
+else:
+    from typing import TypeVar
+
+    T = TypeVar("T", covariant=True)
+
+__all__ = ["ROSTER", "UPGRADED", "Topic", "document_topic", "number"]
+
+
+class _Entry(Protocol):
+    @property
+    def means(self) -> str: ...
 
 
 @dataclass(frozen=True, slots=True)
-class Topic:
+class Topic(Generic[T]):
     """A ``kind`` of thing, and its ``name`` if there are several. Only ``owner`` may change an owner's topic."""
 
     kind: str
     name: str = ""
     owner: PublicIdentity | None = None
+    parse: Callable[[str], T] = field(default=cast("Callable[[str], T]", str), kw_only=True, compare=False, repr=False)
+    """Reads what a rule wrote, or what a quorum states. Digests and fingerprints stay texts."""
 
     @property
     def tag(self) -> str:
@@ -26,12 +50,26 @@ class Topic:
         it cannot guess the names in their topics."""
         return _tag(self.kind, self.name, b"" if self.owner is None else self.owner.to_bytes())
 
+    def read(self, entry: _Entry | None) -> T:
+        """The value in an entry of this topic."""
+        return self.parse("" if entry is None else entry.means)
+
 
 @lru_cache(maxsize=256)  # each release and each call asks about the same topics of its owner
 def _tag(kind: str, name: str, owner: bytes) -> str:
     return H("keyquorum/v1/topic", kind.encode(), name.encode(), owner).hex()
 
 
-ROSTER: Final = Topic("roster")
+def number(text: str) -> int:
+    """The type of versions, epochs and unix times. It is 0 without a change."""
+    return int(text or 0)
+
+
+def document_topic(kind: str, name: str = "") -> Topic[int]:
+    """The topic of a document that operators sign. Its value is the document's version."""
+    return Topic(kind, name, parse=number)
+
+
+ROSTER: Final = document_topic("roster")
 UPGRADED: Final = Topic("upgraded", "roster")
 """The mark of a cluster that began before its ledger decided. Only there can something exist without a change."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, Final, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeAlias, TypeVar, cast
 
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.standing import (
@@ -47,6 +47,7 @@ __all__ = [
     "ACCEPTANCE",
     "KIND",
     "Acceptance",
+    "Chain",
     "Step",
     "Transfer",
     "Walk",
@@ -98,21 +99,35 @@ def acceptance_topic(digest: str) -> Topic:
 
 
 @lru_cache(maxsize=256)  # each release asks about its owner
-def retired(fingerprint: str) -> Topic:
-    """The mark of an identity whose transfer has taken effect. It means a :class:`Step`."""
-    return Topic("retired", fingerprint)
+def retired(fingerprint: str) -> Topic[Step | None]:
+    """The mark of an identity whose transfer has taken effect."""
+    return Topic("retired", fingerprint, parse=Step.parse)
 
 
 @lru_cache(maxsize=256)
-def transferred(name: str) -> Topic:
+def transferred(name: str) -> Topic[str]:
     """The mark that means the identity from which the steps lead to the owner that controls this name."""
     return Topic("transferred", name)
 
 
-def displaced(fingerprint: str) -> Topic:
-    """The mark of the chain that this identity's own has replaced in the mark :func:`transferred`. It means the first
-    identity of that chain, and the last one at that time, with a space between them."""
-    return Topic("displaced", fingerprint)
+class Chain(NamedTuple):
+    """The fingerprints at which a chain of transfers began and ended."""
+
+    first: str = ""
+    last: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.first} {self.last}"
+
+    @staticmethod
+    def parse(text: str) -> Chain:
+        first, _, last = text.partition(" ")
+        return Chain(first, last)
+
+
+def displaced(fingerprint: str) -> Topic[Chain]:
+    """The mark of the chain that this identity's own has replaced in the mark :func:`transferred`, as it was then."""
+    return Topic("displaced", fingerprint, parse=Chain.parse)
 
 
 def recovered(name: str) -> Topic:
@@ -120,7 +135,7 @@ def recovered(name: str) -> Topic:
     return Topic("recovered", name)
 
 
-def heirs_name(fingerprint: str) -> Topic:
+def heirs_name(fingerprint: str) -> Topic[str]:
     """The mark that means the own name under which this identity has inherited. No transfer gives it another one."""
     return Topic("heir", fingerprint)
 
@@ -138,18 +153,22 @@ class Step:
         return f"{self.owner} {self.heir} {self.heir_fingerprint} {'operators' if self.by_operators else 'owner'}"
 
     @staticmethod
-    def parse(means: str) -> Step:
-        """Reads what the rule wrote, or what a quorum states."""
-        owner, heir, fingerprint, by = means.split()
+    def parse(text: str) -> Step | None:
+        if not text:
+            return None
+        owner, heir, fingerprint, by = text.split()
         return Step(owner, heir, fingerprint, by == "operators")
+
+
+def _value(topic: Topic[_T]) -> Walk[_T]:
+    return topic.parse((yield topic))
 
 
 def walk_steps(fingerprint: str) -> Walk[list[Step]]:
     """The transfers that lead from this identity to the one that acts for it now. Raises ``STATE``."""
     steps: list[Step] = []
     seen = {fingerprint}
-    while means := (yield retired(fingerprint)):
-        step = Step.parse(means)
+    while step := (yield from _value(retired(fingerprint))):
         # One ledger has no heir with two names and no circle, but a custodian can also keep marks from a lost one.
         if steps and steps[-1].heir != step.owner:
             raise RefusedError(Reason.STATE, f"the heir {steps[-1].heir} has retired as {step.owner}")
@@ -177,7 +196,7 @@ def walk_holders(name: str, heir: str = "", *, of_any_heir: bool = False) -> Wal
         else:  # the mark is from a lost log, which had other steps
             holders.add(first)
         chains[first] = chain
-        first, _, last = (yield displaced(first)).partition(" ")
+        first, last = yield from _value(displaced(first))
     found = list(chains.values())
     # The name's heir has inherited nothing from a chain that ends elsewhere.
     if not of_any_heir:
@@ -289,6 +308,10 @@ class Transfer:
         return transfer_topic(self.identity.fingerprint)
 
     @property
+    def step(self) -> Step:
+        return Step(self.owner, self.heir, self.heir_fingerprint, self.by_operators)
+
+    @property
     def names(self) -> dict[str, str]:
         """The own names of the identity that retires and of the heir, by fingerprint. A cancellation has none."""
         return {self.identity.fingerprint: self.owner, self.heir_fingerprint: self.heir} if self.heir else {}
@@ -296,14 +319,14 @@ class Transfer:
     def require_names(self, look_up: Callable[[Topic], InForce | Stated | None]) -> None:
         """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) if one of the two has inherited under another name."""
         for fingerprint, name in self.names.items():
-            mark = look_up(heirs_name(fingerprint))
+            inherited_as = heirs_name(fingerprint).read(look_up(heirs_name(fingerprint)))
             # An heir could lose its name, join under another, and take the first from its next owner by a transfer.
-            if mark is not None and mark.means not in ("", name):
+            if inherited_as not in ("", name):
                 raise RefusedError(
                     Reason.UNKNOWN_OWNER,
-                    f"this identity of {name} has inherited as {mark.means}, and an identity has only one name",
+                    f"this identity of {name} has inherited as {inherited_as}, and an identity has only one name",
                     actual=fingerprint,
-                    next_step=f"Name it {mark.means} in the transfer, or let {name} join with a new key file.",
+                    next_step=f"Name it {inherited_as} in the transfer, or let {name} join with a new key file.",
                 )
 
     @staticmethod
@@ -342,8 +365,8 @@ def judge_transfer(content: bytes, state: State) -> Effect:
     change, found = open_transfer(content, roster_in_force(state))
     own, before = found.identity.fingerprint, state.newest(found.topic)
     # An identity has one heir, for good.
-    if (mark := state.newest(retired(own))) is not None:
-        raise retired_error(Step.parse(mark.means))
+    if step := meaning(retired(own), state):
+        raise retired_error(step)
     if not found.by_operators:
         # A thief could undo the operators' transfer, or make one of its own.
         require_not_revoked(own, state)
@@ -355,8 +378,8 @@ def judge_transfer(content: bytes, state: State) -> Effect:
     require_in_time(change, state)
     # The data would go to a key that is stolen, or that no longer counts.
     require_not_revoked(found.heir_fingerprint, state)
-    if (mark := state.newest(retired(found.heir_fingerprint))) is not None:
-        raise retired_error(Step.parse(mark.means))
+    if step := meaning(retired(found.heir_fingerprint), state):
+        raise retired_error(step)
     found.require_names(state.newest)
     signed_for = (found.heir_fingerprint,) if found.by_operators else (found.heir_fingerprint, own)
     return Effect(found.topic, change.digest, marks=marks | waiting.begin(change.digest, *signed_for))
@@ -461,19 +484,19 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
     # The coordinator could keep what custodians have signed until another owner has the name, and has used its keys.
     if is_given and found.heir != found.owner:  # check
         return None
-    marks = {retired(own): str(Step(found.owner, found.heir, found.heir_fingerprint, found.by_operators))}
+    marks: dict[Topic, str] = {retired(own): str(found.step)}
     marks[heirs_name(found.heir_fingerprint)] = found.heir
-    first = state.newest(transferred(found.owner))
-    steps = [] if first is None else steps_from(first.means, state.newest)
+    first = meaning(transferred(found.owner), state)
+    steps = steps_from(first, state.newest) if first else []
     # A second transfer must not hide that operators ordered an earlier one.
     if all(step.heir_fingerprint != own for step, _ in steps):
         # The coordinator could keep a former owner's transfer until a later owner has passed the name on.
-        if first and began and _is_overtaken(found, began.index, first.means, state):  # check
+        if first and began and _is_overtaken(found, began.index, first, state):  # check
             return None
         marks[transferred(found.owner)] = own
         # The grants and services of the earlier chain go on, so their heir must be able to find them.
-        if first is not None:
-            marks[displaced(own)] = f"{first.means} {steps[-1][0].heir_fingerprint}"
+        if first:
+            marks[displaced(own)] = str(Chain(first, steps[-1][0].heir_fingerprint))
     if found.by_operators:
         marks[recovered(found.owner)] = ""
     return marks
@@ -490,5 +513,5 @@ def _is_overtaken(transfer: Transfer, began: int, first: str, state: State) -> b
         signed = filter(None, (state.newest(transfer_topic(each)) for each in holders))
         if last != transfer.heir_fingerprint and any(each.index > began for each in signed):
             return True
-        first, _, until = meaning(displaced(first), state).partition(" ")
+        first, until = meaning(displaced(first), state)
     return False

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from keyquorum_core.changes.standing import revoked
 from keyquorum_core.changes.state import Effect, InForce, State, roster_in_force, verify_custodians_word
@@ -26,10 +26,10 @@ __all__ = [
     "KIND",
     "OVER",
     "Ending",
+    "Period",
     "Waited",
     "begin",
     "cancel",
-    "is_over",
     "judge_waited",
     "topic",
     "waiting",
@@ -45,14 +45,38 @@ Ending = Callable[[Bulletin, State], Mapping[Topic, str] | None]
 an error if the period cannot end yet."""
 
 
-def topic(digest: str) -> Topic:
-    """The mark that says whether the change with this digest waits, is cancelled, or has taken effect."""
-    return Topic(_WAITING, digest)
+class Period(NamedTuple):
+    """The state of a waiting period. While it runs, revoking one of the ``owners`` (fingerprints) cancels it."""
+
+    state: str = ""
+    owners: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        return " ".join((self.state, *self.owners))
+
+    @staticmethod
+    def parse(text: str) -> Period:
+        state, *owners = text.split(" ")
+        return Period(state, tuple(owners))
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the change has taken effect."""
+        return self.state == OVER
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.state == CANCELLED
+
+
+def topic(digest: str) -> Topic[Period]:
+    """The mark with the waiting period of the change with this digest."""
+    return Topic(_WAITING, digest, parse=Period.parse)
 
 
 def begin(digest: str, *fingerprints: str) -> dict[Topic, str]:
     """The marks with which a change begins to wait. Revoking one of these owners, at most three, cancels it."""
-    return {topic(digest): " ".join((_WAITING, *fingerprints))}
+    return {topic(digest): str(Period(_WAITING, fingerprints))}
 
 
 def cancel(digest: str, state: State) -> dict[Topic, str]:
@@ -60,22 +84,16 @@ def cancel(digest: str, state: State) -> dict[Topic, str]:
     return {} if waiting(digest, state) is None else {topic(digest): CANCELLED}
 
 
-def is_over(mark: InForce | None) -> bool:
-    """Whether a change has taken effect. ``mark`` is the one of :func:`topic`."""
-    return mark is not None and mark.means == OVER
-
-
 def waiting(digest: str, state: State) -> InForce | None:
     """The change with this digest, if it still waits."""
     mark = state.newest(topic(digest))
     if mark is None:
         return None
-    word, *fingerprints = mark.means.split()
+    period = topic(digest).read(mark)
     # A thief's change must stay cancelled, also when the revocation is lifted.
-    since = (state.newest(revoked(each)) for each in fingerprints)
-    return (
-        mark if word == _WAITING and not any(each is not None and each.index > mark.index for each in since) else None
-    )
+    revocations = (state.newest(revoked(each)) for each in period.owners)
+    is_stopped = any(each is not None and each.index > mark.index for each in revocations)
+    return mark if period.state == _WAITING and not is_stopped else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 from keyquorum_core.changes.state import Effect, State, roster_in_force
 from keyquorum_core.changes.topics import UPGRADED, Topic
@@ -20,7 +20,18 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["HELD", "IMPORTED", "KIND", "MAX_LISTED", "OldEpochs", "judge_list", "old_epoch", "old_key"]
+__all__ = [
+    "HELD",
+    "IMPORTED",
+    "KIND",
+    "MAX_LISTED",
+    "ImportedEpoch",
+    "ImportedKey",
+    "OldEpochs",
+    "judge_list",
+    "old_epoch",
+    "old_key",
+]
 
 KIND: Final = "old-epochs"
 IMPORTED: Final = Topic("covered", KIND)
@@ -31,14 +42,39 @@ MAX_LISTED: Final = 50_000
 _ENTRY: Final = text(f"{KEY_ID.pattern}/[1-9][0-9]{{0,15}}/[0-9a-f]{{64}}({HELD})?")
 
 
-def old_key(key_id: str) -> Topic:
-    """The mark that means the key's highest number in any list, and ``/DIGEST`` if that epoch was imported."""
-    return Topic("old-key", key_id)
+class ImportedKey(NamedTuple):
+    """A key's highest epoch in any list. ``certificate`` is its digest, or empty if no quorum has listed it."""
+
+    epoch: int = 0
+    certificate: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.epoch}/{self.certificate}" if self.certificate else str(self.epoch)
+
+    @staticmethod
+    def parse(text: str) -> ImportedKey:
+        epoch, _, certificate = text.partition("/")
+        return ImportedKey(int(epoch or 0), certificate)
 
 
-def old_epoch(name: str) -> Topic:
-    """The mark for ``KEY/EPOCH``. It means the entry that a quorum lists, with :data:`HELD` if any list has that."""
-    return Topic("old-epoch", name)
+class ImportedEpoch(NamedTuple):
+    """The digest of the ``certificate`` that a quorum lists, and whether any list has its seeds."""
+
+    certificate: str = ""
+    is_held: bool = False
+
+    @staticmethod
+    def parse(text: str) -> ImportedEpoch:
+        return ImportedEpoch(text.removesuffix(HELD).rpartition("/")[2], text.endswith(HELD))
+
+
+def old_key(key_id: str) -> Topic[ImportedKey]:
+    return Topic("old-key", key_id, parse=ImportedKey.parse)
+
+
+def old_epoch(name: str) -> Topic[ImportedEpoch]:
+    """The mark for ``KEY/EPOCH``. Its text is an entry of :class:`OldEpochs`."""
+    return Topic("old-epoch", name, parse=ImportedEpoch.parse)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +120,9 @@ def judge_list(content: bytes, state: State) -> Effect:
     lists = {found.custodian: found.epochs}
     for each in roster.custodians:
         if each.id != found.custodian:
-            other = state.newest(Topic(KIND, each.id))
-            if other is None or other.means != roster.digest:
+            topic = Topic(KIND, each.id)
+            other = state.newest(topic)
+            if other is None or topic.read(other) != roster.digest:
                 return Effect(found.topic, change.digest, roster.digest)
             lists[each.id] = OldEpochs.read(peek_bulletin(other.content)).epochs
     return Effect(found.topic, change.digest, roster.digest, _imported(lists, roster.quorum_of()))
@@ -98,15 +135,17 @@ def _imported(lists: Mapping[str, Sequence[str]], quorum: Quorum) -> dict[Topic,
             listing[entry.removesuffix(HELD)].add(custodian)
     # One custodian is enough against an erasure, because it may be the only honest one with the seeds.
     held = {entry.removesuffix(HELD) for entries in lists.values() for entry in entries if entry.endswith(HELD)}
-    marks, highest = {IMPORTED: ""}, dict[str, int]()
+    marks: dict[Topic, str] = {IMPORTED: ""}
+    highest: dict[str, int] = {}
     for entry in sorted(listing):
         key_id, number, digest = entry.split("/")
         # One custodian is enough against an earlier epoch, because it may be the only honest one with a later one.
         if int(number) > highest.get(key_id, 0):
-            highest[key_id], marks[old_key(key_id)] = int(number), number
+            highest[key_id] = int(number)
+            marks[old_key(key_id)] = str(ImportedKey(int(number)))
         # Fewer could invent an epoch, with the keys of an earlier roster.
         if quorum.is_qualified(listing[entry]):
             marks[old_epoch(f"{key_id}/{number}")] = entry + HELD if entry in held else entry
             if int(number) == highest[key_id]:
-                marks[old_key(key_id)] = f"{number}/{digest}"
+                marks[old_key(key_id)] = str(ImportedKey(int(number), digest))
     return marks

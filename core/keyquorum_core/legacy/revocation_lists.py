@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from keyquorum_core.changes.state import Effect, State, require_predecessor, roster_in_force
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import Topic, number
 from keyquorum_core.crypto.signing import PublicIdentity, open_envelope
 from keyquorum_core.encoding.members import TRUE, CustodianId, Time, check_members, optional, read_members, text, texts
 from keyquorum_core.encoding.names import PRINCIPAL
@@ -41,7 +41,7 @@ __all__ = [
 ]
 
 KIND: Final = "old-revocations"
-COVERED: Final = Topic("covered", "old-revocations")
+COVERED: Final = Topic("covered", "old-revocations", parse=number)
 """The mark that means the time from which on the ledger has all complete revocations."""
 OPERATORS_COVERED: Final = Topic("covered", "revocations")
 """The mark that says that the ledger has all revocations that the operators signed before it decided."""
@@ -104,7 +104,7 @@ def judge_list(content: bytes, state: State) -> Effect:
         marks[OPERATORS_COVERED] = ""
     began = {name: each.since for name, each in lists.items()}
     covered, before = _covered(began, roster.quorum_of()), state.newest(COVERED)
-    if covered and (before is None or covered < int(before.means)):
+    if covered and (before is None or covered < COVERED.read(before)):
         marks[COVERED] = str(covered)
     return Effect(found.topic, change.digest, str(found.since), marks)
 

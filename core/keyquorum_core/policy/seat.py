@@ -132,7 +132,7 @@ class PolicySeat:
         """
         names = tuple(operators)
         # Each step of a ceremony asks again. The same policies, lists, second and question give the same decision.
-        asked = self.all_in_force(), action, key_id, epoch, age_seconds, names, scheduled
+        asked = self.in_force(), action, key_id, epoch, age_seconds, names, scheduled
         if self._last_ceremony is None or self._last_ceremony[0] != asked:
             who = custodian_entity(self.seat.id, self.seat.jurisdiction)
             key = key_entity(key_id, epoch, age_seconds)
@@ -172,10 +172,6 @@ class PolicySeat:
                 return decision
         wanted = lacking(str(self.seat), engine, request, people) if engine.approvers(request) else None
         raise wanted or refusal(self.seat, engine.policies, request, decision)
-
-    def all_in_force(self) -> list[tuple[PolicyEngine, Situation]]:
-        """All that :meth:`decide` uses. A custodian adds the changes that wait."""
-        return [self.in_force()]
 
     def in_force(self) -> tuple[PolicyEngine, Situation]:
         """The policies and circumstances of a decision now. Raises as :meth:`decide` if there can be no decision."""

@@ -283,6 +283,8 @@ class Restoration:
             self._take(mark, proof, "a late testimony reports the end of epochs")
 
     def _accept(self, documents: Iterable[bytes]) -> None:
+        # The admin's approval of the restore stands for the review of these documents.
+        source = Source.LEDGER if self._roster.cluster_id else Source.PIN
         for envelope in list(documents)[:_MAX_DOCUMENTS]:
             with contextlib.suppress(KeyquorumError):  # continue without a document that is refused
                 claimed = peek_bulletin(envelope)
@@ -290,7 +292,7 @@ class Restoration:
                 if claimed.cluster_id and self._changes.index_of(claimed.digest) is None:  # check
                     continue
                 if claimed.kind in self._kinds:
-                    self._bulletins.accept(envelope, Source.TESTIMONY)
+                    self._bulletins.accept(envelope, source)
 
     def _believed(self, proof: Proof, now: int) -> Proof:
         """The proof without the claims about epochs that this custodian can check by itself."""

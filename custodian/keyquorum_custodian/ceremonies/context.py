@@ -12,19 +12,16 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.ceremony.make import EpochCertificate, Seed, refused
+from keyquorum_core.ceremony.make import Seed, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import MOVES, State, Step
-from keyquorum_core.changes.cancellations import COMPLETED, ceremony_topic
-from keyquorum_core.changes.epochs import Span, key_topic
 from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign
 from keyquorum_core.encoding.transcript import transcript
-from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.legacy.epoch_lists import old_key
-from keyquorum_core.operators.roster import Roster
-from keyquorum_core.quorum import Quorum
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.canary import Canary
+from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.permits import StepPermit
+from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.records import CeremonyRow, EpochRow
@@ -42,43 +39,25 @@ class _Statement(Protocol):
 
 
 S = TypeVar("S", bound=_Statement)
-T = TypeVar("T")
-_SMALL = 1 << 16
 
 
-def _nothing() -> None:
-    pass
-
-
-@dataclass(frozen=True, slots=True)
-class CeremonySeat:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CeremonySeat(Seat):
     """One custodian's identity, roster and stores, as its ceremony steps use them. ``clock`` returns unix seconds.
 
     Methods that only open or sign statements can be called from any thread, all others from the keystore's thread.
     """
 
-    me: str
     identity: Identity
-    roster: Roster
-    roster_digest: str
-    quorum: Quorum
     keystore: Keystore
     epochs: Epochs
     certificates: Certificates
-    clock: Callable[[], float]
     canary: Canary
     restore_state: RestoreState
     changes: Changes
-    require_current: Callable[[int], None]
-    """:meth:`Reader.require_current`."""
-    require_roster: Callable[[], None]
-    """:meth:`Gate.require_roster`."""
-    require_policy: Callable[[], None]
-    """:meth:`Gate.require_policy`."""
     work: Work = on_the_spot
-
-    def now(self) -> int:
-        return int(self.clock())
+    permit: StepPermit | None = None
+    """Only the seat of a checked step has one."""
 
     def row(self, ceremony_id: str) -> CeremonyRow:
         """The stored record of a ceremony. Raises ``NOT_FOUND``."""
@@ -131,88 +110,9 @@ class CeremonySeat:
         self.require_newest_roster()
         return plan
 
-    def require_newest_roster(self) -> None:
-        """Raise ``ROSTER`` if the ledger has replaced the installed roster."""
-        later = self.changes.later_rosters()
-        # Removed operators could order an erasure, and a thief of replaced keys could ask for seeds.
-        if later:
-            raise RefusedError(
-                Reason.ROSTER,
-                f"the ledger has roster {later[0].version}, which this custodian does not use",
-                next_step="This custodian's admin must install that roster. Then propose a new ceremony.",
-            )
-
-    async def certificate_of(self, row: EpochRow) -> EpochCertificate:
-        """The verified certificate of an epoch in the keystore."""
-        return await self.certificates.open(row.certificate, self.work)
-
-    def predecessor(self, plan: CeremonyPlan) -> EpochCertificate | None:
-        """The epoch that a checked plan for a new one follows, also if this custodian lacks its seeds. None for a first
-        epoch, or if only its digest is known."""
-        row = self.keystore.epoch_before(plan.key_id, plan.epoch)
-        if row is not None and (own := self.certificates.open_now(row.certificate)).digest == plan.certificate:
-            return own
-        entered = (each for each in self.changes.restricting(key_topic(plan.key_id)) if each.digest == plan.certificate)
-        if (found := next(entered, None)) is not None:
-            return peek_certificate(found.content)
-        if row is not None or plan.is_first:
-            return None
-        signed = map(peek_certificate, self.keystore.confirmed(plan.key_id))
-        return next((each for each in signed if each.digest == plan.certificate), None)
-
-    async def read(self, function: Callable[[bytes], T], envelope: bytes) -> T:
-        """Parse an envelope. For a small one, the way to another thread and back takes longer than that."""
-        return function(envelope) if len(envelope) <= _SMALL else await self.work(function, envelope)
-
-    def span(self, key_id: str) -> Span:
-        """The key's epochs in the ledger, decided or not."""
-        spans = tuple(Span.parse(each.means) for each in self.changes.restricting(key_topic(key_id)))
-        if not spans:
-            return Span()
-        # A kept certificate could begin later, and let an invented older epoch have a number of the log.
-        return Span(min(each.first for each in spans), max(each.last for each in spans))
-
-    def imported(self, key_id: str) -> int:
-        """The number of the epoch that the ledger has imported as the key's newest, or 0."""
-        # Replaced keys could import any number in a fork. It would retire every later epoch of the key.
-        if self.changes.decided(key_topic(key_id)) is not None:
-            return 0
-        found = self.changes.restricting(old_key(key_id))
-        # Without a digest, the number can be the invention of one custodian.
-        return max((int(each.means.partition("/")[0]) for each in found if "/" in each.means), default=0)
-
-    def newest_number(self, key_id: str) -> int:
-        """The key's earlier epochs are retired, also if this custodian lacks that one."""
-        return max(self.span(key_id).last, self.imported(key_id))
-
-    def require_decided(self, certificate: EpochCertificate) -> None:
-        """Raise ``LEDGER_UNWITNESSED`` unless the certificate is a valid change in the decided part of the ledger."""
-        index = self.changes.index_of(certificate.digest)
-        # The certificate could be void, or known only to some custodians.
-        if index is None:
-            raise _undecided(certificate, "not a valid change here")
-        # It could be in a fork of the ledger that the others never see.
-        if index >= self.changes.decided_size:
-            raise _undecided(certificate, "not decided yet")
-
-    def is_completed(self, ceremony_id: str) -> bool:
-        """Whether the ledger has the outcome of a ceremony with this id."""
-        return any(each.means == COMPLETED for each in self.changes.restricting(ceremony_topic(ceremony_id)))
-
     async def seeds(self, row: EpochRow | CeremonyRow) -> dict[int, Seed]:
-        """The seeds of an epoch or a ceremony. They are read in pieces, so that releases can run in between.
-
-        Raises ``KEY_STATE`` if they are erased meanwhile."""
-        found: dict[int, Seed] = {}
-        for piece in self.keystore.seeds_in_pieces(row):
-            if found:
-                await self.work(_nothing)
-                if not self.keystore.select("SELECT 1 FROM seeds WHERE ceremony_id = ? LIMIT 1", row.ceremony_id):
-                    raise StateError(
-                        Reason.KEY_STATE, f"this custodian no longer holds epoch {row.epoch} of key {row.key_id}"
-                    )
-            found |= piece
-        return found
+        """See :func:`keyquorum_custodian.keys.seeds.for_step`."""
+        return await seeds.for_step(self.permit, self.keystore, row, self.work)
 
     def open_from(self, envelope: bytes, payload_type: str, custodian: str, what: str) -> bytes:
         """The payload of a statement, after checking the signature with ``custodian``'s key in the roster in force."""
@@ -238,16 +138,6 @@ class CeremonySeat:
     def digest(step: Step, items: Iterable[bytes]) -> bytes:
         """The digest of a request whose items may arrive in any order."""
         return hashlib.sha256(transcript(f"keyquorum/v1/{step}", *sorted(items))).digest()
-
-
-def _undecided(certificate: EpochCertificate, actual: str) -> UnavailableError:
-    return UnavailableError(
-        Reason.LEDGER_UNWITNESSED,
-        f"the ledger has not decided on epoch {certificate.plan.epoch} of key {certificate.plan.key_id}",
-        expected="its certificate in a decided checkpoint",
-        actual=actual,
-        next_step="Bring the missing custodians or witnesses back. The ceremony then continues by itself.",
-    )
 
 
 def check_move(row: CeremonyRow, target: State) -> None:

@@ -155,16 +155,17 @@ class Following:
     def _end_waiting(self, waited: InForce) -> None:
         """Store a notice if its waiting period ends with this change."""
         changes, digest = self._seat.changes, waiting.Waited.read(peek_bulletin(waited.content)).change
-        tag = waiting.topic(digest).tag
+        topic = waiting.topic(digest)
+        tag = topic.tag
         for log, _ in changes.logs()[:-1]:
             # As in `_store`.
-            if waiting.is_over(log.at(tag, log.keys_followed)):  # check
+            if topic.read(log.at(tag, log.keys_followed)).is_over:  # check
                 return
             # The new log could lack the notice or revocation that has cancelled this release.
-            if (last := log.at(tag, MAX_INTEGER)) and not (waiting.is_over(last) or waiting.waiting(digest, log)):
+            if (last := log.at(tag, MAX_INTEGER)) and not (topic.read(last).is_over or waiting.waiting(digest, log)):
                 return
         mark = changes.at(tag, waited.index + 1)
-        if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
+        if topic.read(mark).is_over and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
             release = Notice.read(change)
             self._keep(release, waited.index, self._entered_after.get(waited.index, 0), True)
             self._keep_lost(digest, release)

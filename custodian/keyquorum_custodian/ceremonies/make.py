@@ -43,8 +43,9 @@ from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.canary import Falsify
 from keyquorum_custodian.ceremonies.context import CeremonySeat, check_move, check_senders, wrong_state
-from keyquorum_custodian.ceremonies.make_checks import stale
+from keyquorum_custodian.decide.ceremonies.making import stale
 from keyquorum_custodian.keys.epochs import hold
+from keyquorum_custodian.keys.seeds import load
 from keyquorum_custodian.keystore.records import ACTIVE, RETIRED, CeremonyRow, EpochRow
 from keyquorum_custodian.trust.data_notices import require_no_slots
 
@@ -177,7 +178,7 @@ class Making:
             raise wrong_state(row, State.DELIVERED)
         said = _stored_header(shared[1])
         before = await self._before(plan)
-        falsify = seat.canary.in_ceremony(plan.key_id, plan.policy)
+        falsify = seat.canary.falsifier(plan.key_id, plan.policy)
         own, recipient = seat.keystore.parts(row), seat.keystore.ceremony_key(ceremony_id)
         seeds, answer = await seat.work(self._derive, plan, said, headers, parts, own, recipient, before, falsify)
         with seat.keystore.transaction():
@@ -316,7 +317,7 @@ class Making:
         """Store the epoch as active, and retire older epochs, in one transaction. If a newer epoch is already active
         because this certificate came late, the epoch is stored as retired."""
         seat, store, now = self._seat, self._seat.keystore, self._seat.now()
-        seeds = await seat.seeds(row)
+        seeds = await load(store, row, seat.work)
         if not seeds and found.plan.quorum.indices_of(seat.me):
             raise self._lost(row)
         followed = store.followed_at(row.key_id, row.epoch)
@@ -324,7 +325,7 @@ class Making:
         epoch = EpochRow(row.key_id, row.epoch, row.ceremony_id, envelope, state, followed)
         held = await seat.work(hold, found, epoch, seeds, seat.me)
         # A coordinator could hold a certificate back until the epoch is destroyed.
-        seat.changes.require_not_erased(row.key_id, row.epoch)
+        seat.require_not_erased(row.key_id, row.epoch)
         newest = max(row.epoch, seat.newest_number(row.key_id))
         # Abandoned seeds are destroyed in a token at once, so their rows must not come back.
         with store.transaction(durable=durable or store.token_seeds is not None):

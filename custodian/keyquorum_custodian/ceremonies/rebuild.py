@@ -9,12 +9,11 @@ needs the approval of this custodian's own operator.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
-from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE, EpochCertificate, refused
 from keyquorum_core.ceremony.parts import SealedPart, shared_indices
-from keyquorum_core.ceremony.plan import CeremonyPlan, check_plan
+from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.rebuild import (
     GIFT_TYPE,
     REBUILD_RECEIPT_TYPE,
@@ -29,15 +28,13 @@ from keyquorum_core.ceremony.rebuild import (
     open_gift,
     seal_gift,
 )
-from keyquorum_core.ceremony.states import MAKING, Kind, State, Step
-from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.ceremony.states import MAKING, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.legacy.epoch_lists import HELD, old_epoch
-from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.decide.ceremonies.rebuilding import require_vouched
 from keyquorum_custodian.keys.epochs import hold
 from keyquorum_custodian.keystore.records import (
     ACTIVE,
@@ -46,7 +43,6 @@ from keyquorum_custodian.keystore.records import (
     Accusation,
     CeremonyRow,
     EpochRow,
-    cannot_give,
     plain,
 )
 
@@ -61,188 +57,6 @@ class Rebuilding:
 
     # -- propose ---------------------------------------------------------------------------------------------------
 
-    async def check(self, plan: CeremonyPlan, envelope: bytes) -> None:
-        """Check a new plan. ``envelope`` is the epoch certificate that the plan names.
-
-        Raises ``CEREMONY``, ``KEY_STATE``, ``EXISTS``, ``UNSUPPORTED``, ``ROSTER``, ``SIGNATURE…``.
-        """
-        seat = self._seat
-        certificate = await seat.certificates.open(envelope, seat.work)
-        check_plan(plan, cluster=seat.roster.cluster, roster_digest=seat.roster_digest, quorum=certificate.plan.quorum)
-        # A coordinator could send another certificate than the one that the plan was ordered for.
-        _require_in_plan("certificate", expected=plan.certificate, actual=certificate.digest)
-        # A plan could name a harmless key or epoch, together with the certificate of another one.
-        _require_in_plan("key", expected=plan.key_id, actual=certificate.plan.key_id)
-        _require_in_plan("epoch", expected=plan.epoch, actual=certificate.plan.epoch)
-        # It could have the seeds sent under weaker encryption than the epoch promises.
-        _require_in_plan("suite", expected=plan.suite, actual=certificate.plan.suite)
-        # Its author could show a real key as a canary to those who sign and approve it.
-        _require_in_plan("policy", expected=plan.policy, actual=certificate.plan.policy)
-        row = seat.keystore.epoch(plan.key_id, plan.epoch)
-        seat.changes.require_not_erased(plan.key_id, plan.epoch)
-        # A quorum of an earlier roster could invent an epoch.
-        if not self._is_older_than_ledger(certificate):
-            seat.require_decided(certificate)
-        if plan.target == seat.me:
-            await self._check_lacks(plan, row, certificate)
-        else:
-            await self._check_holds(plan, row, certificate)
-
-    def _is_older_than_ledger(self, certificate: EpochCertificate) -> bool:
-        """Whether the epoch can be from the time before the ledger decided."""
-        seat, plan = self._seat, certificate.plan
-        if seat.certificates.roster(plan.roster_digest).cluster_id:
-            return False
-        first = seat.span(plan.key_id).first
-        return not first or plan.epoch < first
-
-    def _require_vouched(self, row: CeremonyRow, certificate: EpochCertificate, givers: Collection[str]) -> None:
-        """Check that an epoch that is not in the ledger is real. An honest custodian gives only what it holds."""
-        seat = self._seat
-        if not self._is_older_than_ledger(certificate) or certificate.plan.roster_digest == seat.roster_digest:
-            return
-        is_quorum = seat.quorum.is_qualified(set(givers) & set(seat.quorum.ids))
-        # If this custodian has missed a roster, replaced keys and corrupt custodians can be a quorum.
-        if is_quorum and not self._lacks_import(certificate):
-            return
-        if len(row.signers) >= seat.roster.operator_threshold:
-            return
-        needed = "a decided import with this epoch" if is_quorum else f"gifts of {seat.quorum.words()}"
-        raise RefusedError(
-            Reason.CEREMONY,
-            f"epoch {row.epoch} of key {row.key_id} is from an earlier roster, and too few custodians vouch for it",
-            expected=f"{needed}, or an order of the operators' threshold",
-            actual=f"gifts of {', '.join(sorted(givers)) or 'nobody'}",
-            next_step=f"If the epoch is real, operators order: keyquorum key repair {row.key_id} --epoch {row.epoch}"
-            f" --custodian {seat.me}",
-        )
-
-    def _lacks_import(self, certificate: EpochCertificate) -> bool:
-        """Whether the ledger decides, but no decided import has this certificate."""
-        changes, name = self._seat.changes, f"{certificate.plan.key_id}/{certificate.plan.epoch}"
-        if not changes.cluster_id:
-            return False
-        imported = changes.decided(old_epoch(name))
-        return imported is None or imported.means.removesuffix(HELD) != f"{name}/{certificate.digest}"
-
-    async def _check_lacks(self, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate) -> None:
-        if row is None:
-            return
-        held = await self._seat.certificate_of(row)
-        if row.state == DESTROYED:
-            raise _destroyed(row)
-        if held.digest != certificate.digest:
-            raise refused(
-                f"{self._seat.me} has another certificate for this epoch: the epoch was made twice",
-                [self._seat.me],
-                expected=held.digest,
-                actual=certificate.digest,
-            )
-        raise StateError(
-            Reason.EXISTS,
-            f"this custodian already holds epoch {plan.epoch} of key {plan.key_id}, so there is nothing to rebuild",
-            expected="an epoch that this custodian does not have",
-            actual=row.state,
-        )
-
-    async def _check_holds(self, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate) -> None:
-        seat = self._seat
-        if row is None:
-            raise StateError(
-                Reason.KEY_STATE,
-                f"this custodian cannot help: it does not have epoch {plan.epoch} of key {plan.key_id} either",
-                expected="an epoch that this custodian holds",
-                actual="none",
-                details={"stale": seat.me},
-            )
-        if row.state == DESTROYED:
-            raise _destroyed(row)
-        # A restored custodian could hand out seeds that the others have destroyed.
-        seat.restore_state.require_served(row.key_id, row.epoch)
-        if seat.keystore.token_seeds is not None:
-            raise cannot_give()
-        held = (await seat.certificate_of(row)).digest
-        # Real seeds could be given out under the committee of an invented certificate.
-        if held != certificate.digest:
-            raise refused(f"{seat.me} has another certificate for this epoch", [seat.me], expected=held)
-        now = seat.roster.custodian(plan.target)
-        # The coordinator could hide the roster that replaces the target's stolen keys.
-        seat.require_current(seat.now())
-        then = seat.certificates.certified(certificate, plan.target)
-        expected = Kind.REPAIR if then is not None and now.has_keys_of(then) else Kind.REPLACE
-        # A repair needs no threshold of operators. It must not give seeds to a custodian with new keys.
-        if plan.kind is not expected:
-            raise RefusedError(
-                Reason.CEREMONY,
-                f"{plan.target} is {'the' if expected is Kind.REPAIR else 'not the'} custodian that the epoch was"
-                " certified with",
-                expected=f"a plan to {expected} it",
-                actual=f"a plan to {plan.kind} it",
-                next_step=f"Run `keyquorum key repair` {'without' if expected is Kind.REPAIR else 'with'} `--replace`.",
-            )
-        # A rival roster could win, and the seeds would stay with a machine that never was a custodian.
-        if plan.kind is Kind.REPLACE and not self._is_decided(plan.target):
-            raise RefusedError(
-                Reason.LEDGER_UNWITNESSED,
-                f"the roster with the new keys of {plan.target} is not decided yet",
-                next_step="`keyquorum cluster status` says who is missing. Order the replacement again afterwards.",
-            )
-
-    def _is_decided(self, name: str) -> bool:
-        """Whether the decided roster has this custodian with its present keys, if the ledger decides."""
-        changes, present = self._seat.changes, self._seat.roster.custodian(name)
-        if not changes.cluster_id:
-            return True
-        decided = changes.decided(ROSTER)
-        custodians = peek_roster(decided.content).custodians if decided else ()
-        return any(each.id == name and present.has_keys_of(each) for each in custodians)
-
-    async def is_for_newcomer(self, plan: CeremonyPlan) -> bool:
-        """Whether a repair is this custodian's first gift to keys that have joined the key in a rotation."""
-        if plan.kind is not Kind.REPAIR or plan.target == self._seat.me:
-            return False
-        return await self._is_new(plan.target, plan, if_unknown=False)
-
-    async def newcomers(self, plan: CeremonyPlan) -> list[str]:
-        """The holders of a renewed key whose keys this custodian's admin may never have approved."""
-        if plan.kind is not Kind.GENERATE or plan.is_first:
-            return []
-        return [name for name in plan.quorum.ids if await self._is_new(name, plan, if_unknown=True)]
-
-    async def _is_new(self, name: str, plan: CeremonyPlan, *, if_unknown: bool) -> bool:
-        """Whether ``name`` has changed its keys since the key's last *generate*, and has had no gift since."""
-        seat, rosters = self._seat, self._rosters_with_keys_of(name)
-        for gift in seat.keystore.gifts_of(plan.key_id):
-            earlier = CeremonyPlan.parse(gift.plan)
-            if earlier.target == name and earlier.roster_digest in rosters:
-                return False
-        row = seat.keystore.epoch_before(plan.key_id, plan.epoch + 1)
-        while row is not None:
-            made = (await seat.work(peek_certificate, row.certificate)).plan
-            if made.roster_digest not in rosters:
-                return True
-            # Admins approve the holders of a renewed key. A canary protects nothing.
-            if made.kind is Kind.GENERATE or made.policy.canary:
-                return False
-            # No roster before the first one can have other keys, so the earlier epochs need not be read.
-            if seat.certificates.roster(made.roster_digest).version == 1:
-                return False
-            row = seat.keystore.epoch_before(plan.key_id, row.epoch)
-        return if_unknown
-
-    def _rosters_with_keys_of(self, name: str) -> set[str]:
-        """The digests of the last rosters that all have the present keys of this custodian."""
-        seat, found = self._seat, set[str]()
-        now, digest = seat.roster.custodian(name), seat.roster_digest
-        while seat.keystore.roster_payload(digest) is not None:
-            roster = seat.certificates.roster(digest)
-            # Operators could bring back keys that were replaced after a theft.
-            if not any(each.id == name and now.has_keys_of(each) for each in roster.custodians):
-                break
-            found.add(digest)
-            digest = roster.previous
-        return found
-
     async def propose(self, row: CeremonyRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan. The target generates a key for this ceremony, and returns its signed request; co-holders
         return nothing. ``fresh``: the row is not stored yet."""
@@ -250,7 +64,7 @@ class Rebuilding:
         recipient = await seat.work(RecipientKey.generate, plan.suite) if plan.target == seat.me else None
         answer = await self._request(plan, recipient) if recipient is not None else b""
         # An erasure does not wait for this step. A key that is stored after it would open recorded gifts for good.
-        seat.changes.require_not_erased(plan.key_id, plan.epoch)
+        seat.require_not_erased(plan.key_id, plan.epoch)
         with seat.keystore.transaction():
             if recipient is not None:
                 seat.keystore.save_ceremony_key(row.ceremony_id, recipient)
@@ -300,7 +114,7 @@ class Rebuilding:
             raise refused(f"{seat.me} shares no seeds with the custodian to be rebuilt", [seat.me])
         statement, sealed = await seat.work(self._gift, plan, plain(await seat.seeds(epoch)), to)
         # The epoch could have been destroyed while its seeds were sealed.
-        seat.changes.require_not_erased(plan.key_id, plan.epoch)
+        seat.require_not_erased(plan.key_id, plan.epoch)
         with seat.keystore.transaction():
             seat.keystore.move_ceremony(ceremony_id, State.GIVEN, seat.now())
             seat.keystore.save_answer(ceremony_id, Step.GIVE, wanted, _encode_gift(statement, sealed))
@@ -356,7 +170,7 @@ class Rebuilding:
                     store.save_accusation(accusation, seat.now())
             raise lacking_error(found, seat.me, rebuilt)
         # Former custodians could invent an epoch whose seeds they all know.
-        self._require_vouched(row, found, given)
+        require_vouched(seat, row, found, given)
         receipt = RebuildReceipt(plan.digest, seat.me, found.digest, len(rebuilt.seeds), rebuilt.wrong)
         answer = await seat.work(seat.sign, REBUILD_RECEIPT_TYPE, receipt.to_payload())
         request = seat.digest(Step.RESTORE, [*(transcript(n, *both) for n, both in statements.items())])
@@ -391,7 +205,7 @@ class Rebuilding:
         epoch = EpochRow(plan.key_id, plan.epoch, plan.ceremony_id, compact(envelope, MAX_CERTIFICATE), state, followed)
         held = await seat.work(hold, found, epoch, dict(sorted(seeds.items())), seat.me)
         # The epoch could have been destroyed while the gifts were opened.
-        seat.changes.require_not_erased(plan.key_id, plan.epoch)
+        seat.require_not_erased(plan.key_id, plan.epoch)
         newest = max(plan.epoch, seat.newest_number(plan.key_id))
         unfinished, namesake = [*store.ceremonies_of(plan.key_id, plan.epoch)], store.ceremony(plan.ceremony_id)
         # The coordinator could have begun another ceremony with the epoch's id, so that its seeds are in the way.
@@ -416,13 +230,6 @@ class Rebuilding:
         seat.epochs.retire_before(plan.key_id, newest, now)
 
 
-def _require_in_plan(what: str, *, expected: object, actual: object) -> None:
-    if expected != actual:
-        raise RefusedError(
-            Reason.CEREMONY, f"the ceremony plan is for another {what}", expected=expected, actual=actual
-        )
-
-
 def _encode_gift(statement: bytes, sealed: bytes) -> bytes:
     return len(statement).to_bytes(4, "big") + statement + sealed
 
@@ -430,9 +237,3 @@ def _encode_gift(statement: bytes, sealed: bytes) -> bytes:
 def _decode_gift(answer: bytes) -> tuple[bytes, bytes]:
     size = 4 + int.from_bytes(answer[:4], "big")
     return answer[4:size], answer[size:]
-
-
-def _destroyed(row: EpochRow) -> StateError:
-    return StateError(
-        Reason.KEY_STATE, f"epoch {row.epoch} of key {row.key_id} was destroyed", expected=ACTIVE, actual=DESTROYED
-    )

@@ -10,27 +10,26 @@ import asyncio
 import contextlib
 import hashlib
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
-from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedBy, OrderedPlan, check_date, open_plan
-from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, PLAN_SKEW, REBUILDING, Kind, State, Step
-from keyquorum_core.changes.cancellations import ceremony_topic, require_not_cancelled
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedPlan, open_plan
+from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, REBUILDING, Kind, State, Step
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
-from keyquorum_core.times import between, moment
 from keyquorum_custodian.ceremonies.context import CeremonySeat, another_request, check_move, wrong_state
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.make import Making, Shared
-from keyquorum_custodian.ceremonies.make_checks import check_making
-from keyquorum_custodian.ceremonies.policy import CeremonyPolicy, OwnPolicy
 from keyquorum_custodian.ceremonies.preview import as_of_now, asked_by, difference
 from keyquorum_custodian.ceremonies.rebuild import Rebuilding
 from keyquorum_custodian.config import AUTOMATIC
+from keyquorum_custodian.decide.ceremonies.newcomers import is_for_newcomer, newcomers
+from keyquorum_custodian.decide.ceremonies.policy import OwnPolicy
+from keyquorum_custodian.decide.ceremonies.steps import check_plan_now, check_standing, permit_step
+from keyquorum_custodian.decide.release.policy import Policies
 from keyquorum_custodian.keystore.records import CeremonyRow
 from keyquorum_custodian.offload import Work, at_once, on_the_spot
 from keyquorum_custodian.trust.approvals import Approvals, category
@@ -86,22 +85,24 @@ class Steps:
         return lock
 
     def _rechecking(self, plan: CeremonyPlan, signers: Sequence[str]) -> CeremonySeat:
-        """The seat for a step of a checked plan. Its ``work`` raises if the plan was stopped meanwhile."""
-        seat, changes = self._seat, self._seat.changes
+        """The seat for a step of a checked and approved plan. Its ``work`` raises if the plan was stopped meanwhile."""
+        seat = self._seat
+        changes = seat.changes
+        permit = permit_step(seat, plan)
 
         async def work(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
             before = changes.history, changes.decided_size
             result = await seat.work(function, *args, **kwargs)
             # The view could have become too old. This comes first, because it can accept a new log.
-            self._require_current(plan)
+            permit_step(seat, plan)  # check
             # The coordinator could keep the thread busy until the target's keys are replaced, or the plan is cancelled.
-            self._check_standing(plan, known=True)
+            check_standing(seat, plan, known=True)
             if (changes.history, changes.decided_size) != before:
                 # A certificate does not name the policy, so it would count under a stricter one.
                 self._own_policy.check(plan, signers)
             return result
 
-        return replace(seat, work=work)
+        return replace(seat, work=work, permit=permit)
 
     # -- propose ---------------------------------------------------------------------------------------------------
 
@@ -158,13 +159,12 @@ class Steps:
             self._learn_rosters(rosters)
         if plan.kind in MAKING and row is None:
             self._cancel_dead_rival(plan)
-        await self._check(plan, ordered.signers, certificate, known=row is not None)
+        await check_plan_now(self._seat, self._own_policy, plan, ordered.signers, certificate, known=row is not None)
         fresh = row is None
         # Seeds are stored under this id. A custodian that was absent, restored or replaced has no row with it.
         if fresh and self._is_used(plan):
             raise RefusedError(Reason.CEREMONY, "another ceremony has had this id", actual=plan.ceremony_id)
         await self._require_approval(plan, _row(ordered, State.PENDING), fresh=fresh)
-        self._require_current(plan)
         row, seat = _row(ordered, State.PROPOSED), self._rechecking(plan, ordered.signers)
         if plan.kind in MAKING:
             answer = await Making(seat).propose(row, plan, fresh=fresh)
@@ -180,7 +180,7 @@ class Steps:
         if rival is None or rival.state in (State.CONFIRMED, State.ACTIVE):
             return
         seat, old = self._seat, CeremonyPlan.parse(rival.plan)
-        has_ended = seat.changes.has(ceremony_topic(old.ceremony_id))
+        has_ended = any(seat.endings(old.ceremony_id))
         if has_ended or old.roster_digest != seat.roster_digest or old.created_at + PLAN_LIFETIME < seat.now():
             self._cancel(rival, "its plan has ended")
 
@@ -198,72 +198,12 @@ class Steps:
             return Proposed(row.ceremony_id, await self._rebuilding.repeat(row, plan))
         return Proposed(row.ceremony_id, stored)
 
-    async def _check(
-        self, plan: CeremonyPlan, signers: Sequence[str], certificate: bytes = b"", *, known: bool = True
-    ) -> None:
-        """Check the plan against the current state. ``known``: this custodian has accepted the plan before."""
-        self._check_standing(plan, known=known)
-        if plan.kind in MAKING:
-            await check_making(self._seat, plan, signers)
-        elif plan.kind in REBUILDING:
-            await self._rebuilding.check(plan, certificate)
-        else:
-            self._destroying.check(plan)
-        # This can accept a new log, and with it the kept changes. Steps that need a current view raise its error later.
-        with suppress(RefusedError):
-            # Redundant: only its effect is needed here. Its refusal is suppressed, and `_require_current` repeats it.
-            self._seat.require_current(self._seat.now())
-        # The coordinator could let the first checks pass on an old view, and bring it up to date while this waits.
-        self._check_standing(plan, known=known)
-        # The operators' signatures do not replace this custodian's own rules.
-        self._own_policy.check(plan, signers)
-
-    def _check_standing(self, plan: CeremonyPlan, *, known: bool) -> None:
-        self._seat.require_newest_roster()
-        # The coordinator could withhold the next roster, and have seeds given to the stolen keys that it replaces.
-        self._seat.require_roster()
-        self._check_date(plan, known=known)
-        # The coordinator could confirm an operator's cancellation, and go on.
-        for outcome in self._seat.changes.restricting(ceremony_topic(plan.ceremony_id)):
-            require_not_cancelled(outcome)
-
-    def _require_current(self, plan: CeremonyPlan) -> None:
-        """Raises :class:`UnavailableError`, so that a coordinator tries again, or rotates without this custodian."""
-        changes = self._seat.changes
-        is_rotation = plan.kind in MAKING and not plan.is_first
-        # Until this custodian has accepted a continuation, it lacks the restrictions that the old log had.
-        in_new_log = not changes.decided_size and len(changes.logs()) > 1
-        # A false log could name a later epoch, so that a repair retires the real ones for good.
-        is_early_repair = plan.kind in REBUILDING and plan.target == self._seat.me and not changes.decided_size
-        is_gift = plan.kind in REBUILDING and plan.target != self._seat.me
-        if not (is_rotation or is_early_repair or is_gift or (plan.kind is Kind.DESTROY and in_new_log)):
-            return
-        try:
-            # The coordinator could hide a stricter policy. Unlike an erasure, a certificate does not name it.
-            self._seat.require_current(self._seat.now())
-        except RefusedError as error:
-            raise UnavailableError(
-                error.reason, error.message, expected=error.expected, actual=error.actual, next_step=error.next_step
-            ) from error
-
-    def _check_date(self, plan: CeremonyPlan, *, known: bool) -> None:
-        now = self._seat.now()
-        check_date(plan, now)
-        if plan.ordered_by is OrderedBy.POLICY and not known and plan.created_at < now - PLAN_SKEW:
-            # The date comes from the coordinator alone, and the age of the epoch is counted from it.
-            raise RefusedError(
-                Reason.STALE,
-                "a plan that the key's policy orders must be recent",
-                expected=f"a time {between(now - PLAN_SKEW, now + PLAN_SKEW)}",
-                actual=moment(plan.created_at),
-            )
-
     async def _require_approval(self, plan: CeremonyPlan, row: CeremonyRow, *, fresh: bool = False) -> None:
         """Raise ``APPROVAL`` until this custodian's admin has approved the plan. The first call asks the operator.
         ``fresh``: the row is not stored yet."""
         # A rotation needs no admin, and a replacement can be absent from it or copy the others' commitments.
-        is_for_newcomer = row.state is State.PENDING and await self._rebuilding.is_for_newcomer(plan)
-        kind = str(Kind.REPLACE) if is_for_newcomer else category(plan)
+        is_first_gift = row.state is State.PENDING and await is_for_newcomer(self._seat, plan)
+        kind = str(Kind.REPLACE) if is_first_gift else category(plan)
         if self._approvals.automatic(kind):
             return
         asked = self._keystore.approval(plan.ceremony_id)
@@ -273,8 +213,8 @@ class Steps:
                     self._approvals.forget(plan.ceremony_id)
             return
         if asked is None:
-            newcomers = [plan.target] if is_for_newcomer else await self._rebuilding.newcomers(plan)
-            lines = difference(self._seat, plan, newcomers)
+            new_keys = [plan.target] if is_first_gift else await newcomers(self._seat, plan)
+            lines = difference(self._seat, plan, new_keys)
             with self._keystore.transaction():
                 if fresh:
                     self._keystore.insert_ceremony(row, self._seat.now())
@@ -384,9 +324,8 @@ class Steps:
             held = self._keystore.epoch(plan.key_id, plan.epoch)
             certificate = held.certificate if held is not None else b""
         # A coordinator could wait between two steps until the plan is no longer allowed.
-        await self._check(plan, row.signers, certificate)
+        await check_plan_now(self._seat, self._own_policy, plan, row.signers, certificate, known=True)
         await self._require_approval(plan, row)
-        self._require_current(plan)
         return self._rechecking(plan, row.signers)
 
     async def cancel(self, ceremony_id: str, cause: str = "") -> str:
@@ -418,7 +357,7 @@ class Ceremonies:
     Its methods run the steps of :class:`Steps` synchronously. A server uses :meth:`steps` instead.
     """
 
-    def __init__(self, seat: CeremonySeat, policy: CeremonyPolicy, automatic: Collection[str] = AUTOMATIC) -> None:
+    def __init__(self, seat: CeremonySeat, policy: Policies, automatic: Collection[str] = AUTOMATIC) -> None:
         self._seat = seat
         self._own_policy = OwnPolicy(policy, seat)
         self._keystore = seat.keystore

@@ -11,6 +11,8 @@ from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import RefusedError, StateError
+from keyquorum_custodian.decide.records import require_not_erased
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keys.verified import Facts
 from keyquorum_custodian.keystore.restore_state import RestoreState
@@ -24,11 +26,14 @@ _KEPT: Final = 256
 class DataEpochs:
     """Finds the epoch of a header for the custodian ``me``. Use it from one thread only."""
 
-    def __init__(self, me: str, epochs: Epochs, restore_state: RestoreState, changes: Changes) -> None:
+    def __init__(
+        self, me: str, epochs: Epochs, restore_state: RestoreState, changes: Changes, sources: Sources
+    ) -> None:
         self._me = me
         self._epochs = epochs
         self._restore_state = restore_state
         self._changes = changes
+        self._sources = sources
         self._certified: Cache[str, tuple[Facts, bool]] = Cache(_KEPT)
 
     def in_use(self, header: DataSetHeader) -> HeldEpoch | Facts:
@@ -41,7 +46,7 @@ class DataEpochs:
             if (facts := self._of_others(header)) is None:
                 raise
         # Liars that are a quorum of the earlier rule could keep a job's lease alive with seeds that they did not erase.
-        self._changes.require_not_erased(header.key_id, header.epoch)
+        self._sources.views().require(lambda view: require_not_erased(view, header.key_id, header.epoch))
         return facts
 
     def _of_others(self, header: DataSetHeader) -> Facts | None:

@@ -16,7 +16,7 @@ import functools
 import hashlib
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.hmac import HMAC
@@ -34,11 +34,13 @@ from keyquorum_custodian.keystore.store import Keystore
 if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeed
 
-__all__ = ["Epochs", "HeldEpoch", "hold", "load_epoch", "open_epochs"]
+__all__ = ["Epochs", "Falsify", "HeldEpoch", "hold", "load_epoch", "open_epochs"]
 
 CONTRIBUTION_LABEL: Final = b"keyquorum/v1/contribution"
 """The same label as in :mod:`keyquorum_core.derivation`; a test compares them."""
 _OPENED_AT_START: Final = 256
+Falsify: TypeAlias = Callable[[Mapping[int, bytes]], dict[int, bytes]]
+"""Turns contributions or seeds into wrong ones."""
 
 
 class HeldEpoch:
@@ -55,6 +57,7 @@ class HeldEpoch:
         "_leases",
         "_load",
         "_lock",
+        "absent",
         "ceremony_id",
         "certificate_digest",
         "created_at",
@@ -85,6 +88,7 @@ class HeldEpoch:
         """When this custodian learned of the next epoch, unix seconds; None while this one is active."""
         self.certificate_digest = facts.certificate_digest
         self.indices = facts.indices
+        self.absent = facts.absent
         self.sealing_keys: Mapping[int, RecipientKey] = {}
         """The key pairs for data sets, once one was opened."""
         self.opened_parts: dict[bytes, Mapping[int, bytes]] = {}

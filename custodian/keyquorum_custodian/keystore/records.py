@@ -16,7 +16,8 @@ from typing import Final
 from keyquorum_core.ceremony.make import Seed
 from keyquorum_core.ceremony.states import MAKING, Kind, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, RETIRED, CeremonyRow, EpochRow, cannot_give
 from keyquorum_custodian.keystore.database import Vault, blob, number
 
 __all__ = [
@@ -32,46 +33,7 @@ __all__ = [
     "plain",
 ]
 
-ACTIVE: Final = "active"
-RETIRED: Final = "retired"
-"""A newer epoch of the key is active. Jobs that began with this one can still use it."""
-DESTROYED: Final = "destroyed"
 _PIECE: Final = 512  # seeds to read at a time, in about 2 ms
-
-
-@dataclass(frozen=True, slots=True)
-class CeremonyRow:
-    """The stored state of a ceremony.
-
-    ``plan`` is the plan's payload. ``signers`` are the operators who signed it, empty if the key's policy ordered the
-    ceremony. ``cause`` is the reason for a cancellation, or the number of seeds that a destruction erased.
-    """
-
-    ceremony_id: str
-    kind: Kind
-    key_id: str
-    epoch: int
-    state: State
-    cancelled_from: State | None
-    plan: bytes
-    signers: tuple[str, ...]
-    cause: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class EpochRow:
-    """An epoch with its complete certificate (DSSE envelope).
-
-    ``ceremony_id`` names the ceremony that made the epoch. ``retired_at`` is the time at which the next epoch became
-    active at this custodian, in unix seconds.
-    """
-
-    key_id: str
-    epoch: int
-    ceremony_id: str
-    certificate: bytes
-    state: str = ACTIVE
-    retired_at: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,17 +71,6 @@ def plain(seeds: Mapping[int, Seed]) -> dict[int, bytes]:
     if len(out) != len(seeds):
         raise cannot_give()
     return out
-
-
-def cannot_give() -> UnavailableError:
-    """The error for a custodian that cannot give seeds because its hardware module holds them."""
-    return UnavailableError(
-        Reason.UNSUPPORTED,
-        "this custodian cannot export its seeds, because they are keys in its hardware module",
-        expected="a custodian with seeds in its keystore",
-        actual="pkcs11-seeds",
-        next_step="Use the other custodians. For each seed, one of them must have it in its keystore.",
-    )
 
 
 class SeedRecords(Vault):

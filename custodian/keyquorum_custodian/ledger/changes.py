@@ -15,7 +15,7 @@ from typing import Final
 
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.decided import Decided
-from keyquorum_core.changes.epochs import CATALOGUE, ERASED, Span, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import CATALOGUE, Span, key_topic
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.rules import NO_HISTORY, effect_of, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce
@@ -91,6 +91,8 @@ class Changes:
         """Each returns changes that this custodian wants the coordinator to enter."""
         self.kept: Callable[[str, int], list[InForce]] = _nothing_kept
         """Given a tag and a size, returns the changes from lost logs that the first leaves have not superseded."""
+        self.lost_depth = 0
+        """The most changes that any topic has from lost logs."""
         self._roster_of = lru_cache(maxsize=1)(lambda digest: peek_roster(self.content(digest)))
         self._last_carried = NO_HISTORY, 0
         self._watch: set[str] | None = None
@@ -113,7 +115,7 @@ class Changes:
     def newest(self, topic: Topic) -> InForce | None:
         """The topic's newest valid change in this log. The ledger's rules use it, so all custodians judge alike.
 
-        A check of a request needs :meth:`has` or :meth:`restricting`, which also know the changes of lost logs.
+        A check of a request reads views instead (:mod:`keyquorum_custodian.decide.views`).
         """
         return self.at(topic.tag, MAX_INTEGER)
 
@@ -122,7 +124,7 @@ class Changes:
         return bool(self.restricting(topic))
 
     def restricting(self, topic: Topic) -> list[InForce]:
-        """The topic's newest valid change, and then those that are kept from lost logs. Each must allow a request."""
+        """The topic's newest valid change, and then those that are kept from lost logs."""
         found = self.newest(topic)
         # A change that ends a kept restriction gives wider rights, so it must be decided.
         kept = self.kept(topic.tag, self.decided_size)
@@ -132,29 +134,15 @@ class Changes:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
         return self.at(topic.tag, self.stated_size)
 
-    def later_rosters(self) -> list[Roster]:
-        """The newest roster and the decided one, if they replace the installed one. Each must allow a request.
-
-        Otherwise the coordinator could turn to the custodians whose review is late.
-        """
-        newest, installed = self.roster, self.installed
-        if newest is None or installed is None or newest.version < installed.version:
-            return []
-        # The operators could have signed two rosters of one version.
-        if newest.digest == installed.digest:
-            return []
-        decided = self.later_decided_roster()
-        return [newest] if decided is None or decided is newest else [newest, decided]
-
     def later_decided_roster(self) -> Roster | None:
         """The decided roster, if it has a higher version than the installed one."""
         newest, installed = self.roster, self.installed
         if newest is None or installed is None or newest.version <= installed.version:
             return None
         decided = self.decided(ROSTER)
-        if decided is None or int(decided.means) <= installed.version:
+        if decided is None or ROSTER.read(decided) <= installed.version:
             return None
-        return newest if int(decided.means) == newest.version else self._roster_of(decided.digest)
+        return newest if ROSTER.read(decided) == newest.version else self._roster_of(decided.digest)
 
     def leaving(self) -> int:
         """How many custodians the newest roster lacks, of the decided roster and those after it."""
@@ -224,15 +212,9 @@ class Changes:
         if (newest := self.decided(topic)) is None:
             return None
         query = "SELECT leaf_index FROM change_topics WHERE log = ? AND tag = ? AND means = ? AND leaf_index <= ?"
-        means = str(Span(Span.parse(newest.means).first, epoch))
+        means = str(Span(topic.read(newest).first, epoch))
         rows = self._keystore.select(query, self._log, topic.tag, means, newest.index)
         return self.at(topic.tag, number(rows[0][0]) + 1) if rows else None
-
-    def require_not_erased(self, key_id: str, epoch: int) -> None:
-        """Raise ``KEY_STATE`` if the ledger has the epoch's erasure."""
-        # A repair or a late certificate could bring a destroyed epoch back.
-        if any(each.means == ERASED for each in self.restricting(epoch_topic(key_id, epoch))):
-            raise StateError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} was destroyed", actual="destroyed")
 
     def certificate_count(self) -> int:
         """The number of epochs that this log has, erased ones included."""
@@ -444,7 +426,7 @@ def _strictest(tag: str, kept: list[InForce]) -> InForce | None:
         if topic.kind == DataSetValue.KIND:
             return replace(kept[0], means="")
         if topic.kind == CipherValue.KIND:
-            return max(kept, key=lambda each: int(each.means))
+            return max(kept, key=topic.read)
     return next(iter(kept), None)
 
 

@@ -57,7 +57,7 @@ class Rivals:
             if error.reason is Reason.STORAGE:
                 raise
             return False
-        self._is_next = self._is_rival(int(effect.means), effect.digest)
+        self._is_next = self._is_rival(ROSTER.read(effect), effect.digest)
         return self._is_next
 
     def require_none(self) -> None:

@@ -205,7 +205,8 @@ class WaitingPeriods:
 
     def _waits(self, digest: str) -> bool:
         """A period that has ended only in a lost log is counted again. One that was cancelled there is not."""
-        if any(each.means == waiting.CANCELLED for each in self._changes.restricting(waiting.topic(digest))):
+        topic = waiting.topic(digest)
+        if any(topic.read(each).is_cancelled for each in self._changes.restricting(topic)):
             return False
         return waiting.waiting(digest, self._changes) is not None
 

@@ -35,10 +35,11 @@ from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_PROOF, verify_consistency, verify_inclusion
 from keyquorum_core.ledger.notes import Note, NoteSignature
 from keyquorum_core.times import duration
+from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore, StoredCheckpoint
 from keyquorum_custodian.ledger.vouchers import Vouchers
 
-__all__ = ["NOWHERE", "CheckpointUpdate", "CosignedNote", "Inclusion", "Tail", "Witness"]
+__all__ = ["CheckpointUpdate", "CosignedNote", "Tail", "Witness"]
 
 FORK: Final = "fork"
 ROLLBACK: Final = "rollback"
@@ -100,20 +101,6 @@ class CheckpointUpdate:
     cosigned_proof: tuple[bytes, ...] = ()
     vouched: tuple[CosignedNote, ...] = ()
     tail: Tail | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Inclusion:
-    """A proof that the ledger contains a leaf: its ``index``, the ``size`` of the tree, and the 32-byte hashes in
-    ``proof``."""
-
-    index: int
-    size: int
-    proof: tuple[bytes, ...]
-
-
-NOWHERE: Final = Inclusion(0, 0, ())
-"""The value in requests without an inclusion proof."""
 
 
 class Witness:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.state import meaning
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
@@ -16,7 +16,8 @@ from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED, KIND, MAX_LISTED, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
+from keyquorum_custodian.decide.records import Held
+from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
@@ -75,16 +76,17 @@ class OlderEpochs:
         """Whether only a certificate in the ledger counts for this number."""
         topic = key_topic(key_id)
         entered = [self._changes.decided(topic)] if decided else self._changes.restricting(topic)
-        return any(each is not None and epoch >= Span.parse(each.means).first for each in entered)
+        return any(each is not None and epoch >= topic.read(each).first for each in entered)
 
-    def require_confirmed(self, epoch: HeldEpoch) -> None:
+    def require_confirmed(self, epoch: Held) -> None:
         """Raises ``NO_QUORUM`` for an epoch from before the ledger's say, unless it was imported as the newest."""
         changes = self._changes
         if not changes.cluster_id or self._is_entered(epoch.key_id, epoch.epoch, decided=True):
             return
-        imported = {each.means for each in changes.restricting(old_key(epoch.key_id))}
+        topic = old_key(epoch.key_id)
+        imported = set(map(topic.read, changes.restricting(topic)))
         # This custodian may have missed a rotation, which a corrupt one then denies. In a fork, replaced keys can too.
-        if imported != {f"{epoch.epoch}/{epoch.certificate_digest}"} or not changes.decided(old_key(epoch.key_id)):
+        if imported != {(epoch.epoch, epoch.certificate_digest)} or not changes.decided(topic):
             raise UnavailableError(
                 Reason.NO_QUORUM,
                 f"epoch {epoch.epoch} of key {epoch.key_id} is not confirmed as its newest",
@@ -100,7 +102,7 @@ class OlderEpochs:
         has_mark = self._changes.has(old_epoch(name))
         # In a fork or a lost log, replaced keys and corrupt custodians can import an invented certificate.
         if has_mark and (imported := self._changes.decided(old_epoch(name))):
-            return imported.means.removeprefix(f"{key_id}/").removesuffix(HELD)
+            return f"{epoch}/{old_epoch(name).read(imported).certificate}"
         newest = self._keystore.newest_epoch(key_id)
         row = self._keystore.epoch(key_id, int(epoch)) if epoch else newest
         if row is not None:
@@ -115,7 +117,7 @@ class OlderEpochs:
         # Or an invented key, or epoch, that no custodian had at the import.
         if epoch and self._changes.roster is not None and not self._is_due():
             listed = self._changes.restricting(old_key(key_id))
-            if not listed or any(int(epoch) > int(each.means.partition("/")[0]) for each in listed):
+            if not listed or any(int(epoch) > old_key(key_id).read(each).epoch for each in listed):
                 return None
         return ""
 
@@ -127,4 +129,4 @@ class OlderEpochs:
         if (row := self._keystore.epoch(key_id, int(epoch))) is not None and row.state != DESTROYED:
             return True
         # Before the upgrade, a coordinator could keep an erasure from all honest custodians but this one.
-        return any(each.means.endswith(HELD) for each in self._changes.restricting(old_epoch(name)))
+        return any(old_epoch(name).read(each).is_held for each in self._changes.restricting(old_epoch(name)))

@@ -17,10 +17,10 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked, revoked_at
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.times import moment
+from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.trust.control import Control
 
 __all__ = ["RevokedGrants"]
 

@@ -3,7 +3,6 @@
 - ``folder``: checks that the roster, the keystore and the certificate fit together
 - ``assembly``: opens the parts, and connects them
 - ``parts``: the result, and the warnings for its admin
-- ``transfers``: whether this custodian vouches for a transfer of an owner's name
 """
 
 from keyquorum_custodian.node.assembly import assemble, open_node

@@ -9,9 +9,11 @@ from pathlib import Path
 
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import PLAN_SKEW
+from keyquorum_core.changes import transfers
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import Signers
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import Roster
@@ -25,7 +27,20 @@ from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ceremonies.steps import Ceremonies
 from keyquorum_custodian.config import CustodianConfig, load_config
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.members import require_listed, require_member, require_not_removed
+from keyquorum_custodian.decide.owners.team_members import TeamMembers
+from keyquorum_custodian.decide.owners.vouching import Vouching
+from keyquorum_custodian.decide.release.checks import Checks
+from keyquorum_custodian.decide.release.data_sets import DataSets
+from keyquorum_custodian.decide.release.delegates import Delegates
+from keyquorum_custodian.decide.release.own import Own
+from keyquorum_custodian.decide.release.policy import policy_kinds
+from keyquorum_custodian.decide.release.quota import Quota
+from keyquorum_custodian.decide.release.rights import Rights
+from keyquorum_custodian.decide.views import Sources, View
 from keyquorum_custodian.keys.certificates import Certificates
+from keyquorum_custodian.keys.data_epochs import DataEpochs
 from keyquorum_custodian.keys.epochs import open_epochs
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.sealing.schemes import Secret
@@ -37,18 +52,16 @@ from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.legacy.older_list import OlderList
+from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.legacy.upgrade import served_before
 from keyquorum_custodian.node.folder import check_folder
 from keyquorum_custodian.node.parts import Node
-from keyquorum_custodian.node.transfers import vouch_for_transfers
 from keyquorum_custodian.release.appraisals import Appraisals
-from keyquorum_custodian.release.delegates import Delegates
 from keyquorum_custodian.release.gate import Gate
 from keyquorum_custodian.release.job_starts import JobStarts
 from keyquorum_custodian.release.leases import Leases
-from keyquorum_custodian.release.policy import POLICY_KINDS, CustodianPolicy, KeptTime, policy_kinds
+from keyquorum_custodian.release.policy import POLICY_KINDS, CustodianPolicy, KeptTime
 from keyquorum_custodian.release.quarantine import Quarantine, QuarantineEntry
-from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.release.revocations import Withdrawn
 from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_custodian.release.windows import Windows
@@ -61,20 +74,11 @@ from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.awaited_owners import AwaitedOwners
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
-from keyquorum_custodian.trust.control import Control
-from keyquorum_custodian.trust.data_notices import DataNotices, release_in_words
+from keyquorum_custodian.trust.data_notices import DataNotices, needing, release_in_words
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
-from keyquorum_custodian.trust.members import (
-    require_listed,
-    require_member,
-    require_no_listed_third,
-    require_not_removed,
-)
-from keyquorum_custodian.trust.name_keys import NameKeys
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
-from keyquorum_custodian.trust.team_members import TeamMembers
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
 
@@ -117,6 +121,7 @@ class _Assembly:
         self._open_documents()
         self._open_keys()
         self._open_ledger()
+        self._open_views()
         self._open_workers()
         self._open_owners()
         self._open_gate()
@@ -127,10 +132,9 @@ class _Assembly:
 
     def _open_documents(self) -> None:
         config = self.config
-        seat = Seat("custodian", config.id, config.jurisdiction)
+        self.policy_seat = Seat("custodian", config.id, config.jurisdiction)
         self.steady = KeptTime(self.clock, self.store)
-        self.bulletins = _open_bulletins(config, self.roster, self.store, seat, self.steady)
-        self.policy = CustodianPolicy(seat, QuorumFacts.of(self.roster.quorum_of()), self.bulletins, self.steady)
+        self.bulletins = _open_bulletins(config, self.roster, self.store, self.policy_seat, self.steady)
 
     def _open_keys(self) -> None:
         self.certificates = Certificates(self.store)
@@ -172,75 +176,109 @@ class _Assembly:
             )
             self.changes.offers.append(Confirmations(roster, self.changes, self.own.identity, self.clock).offers)
 
+    def _open_views(self) -> None:
+        self.sources = Sources(self.changes, self.bulletins, self.roster)
+        quorum = QuorumFacts.of(self.roster.quorum_of())
+        self.policy = CustodianPolicy(self.policy_seat, quorum, self.sources, self.bulletins, self.steady)
+
     def _open_workers(self) -> None:
         config = self.config
         store = self.store
         signers = Signers.of(self.roster, config.bulletin_threshold)
         self.collateral = KeptCollateral(config.collateral, signers, self.bulletins, self.clock)
         self.appraisals = Appraisals(
-            self.bulletins, config.id, self.windows, store, Tpms(store), config.attestation_services, self.collateral
+            self.sources,
+            config.id,
+            self.windows,
+            store,
+            Tpms(store),
+            config.attestation_services,
+            self.collateral,
+            partial(self.bulletins.digest, "policy"),
         )
         self.quarantine = Quarantine(store, _say_quarantined)
         self.leases = Leases(store, self.appraisals, self.quarantine)
         has_served = served_before(store, self.roster, config.id)
         self.older_list = OlderList(self.changes, self.bulletins, store, self.restore_state, served_before=has_served)
-        self.withdrawn = Withdrawn(self.bulletins, self.leases, store, self.older_list.require_known)
+        self.withdrawn = Withdrawn(self.sources, self.bulletins, self.leases, store, self.older_list.require_known)
 
     def _open_owners(self) -> None:
         self.requests = RequestIdentities(self.config.directory)
         self.owners = self._owners(require_member)
         self.awaited_owners = AwaitedOwners(self.bulletins, self.owners, JoiningStore(self.config.directory))
         self.changes.held_back.append(self.awaited_owners.held_back)
-        self.control = Control(self.owners, self.changes)
+        self.control = Control(self.owners, self.sources)
         latest_date = partial(_latest_date, self.store, self.clock)
         self.added_owners = AddedOwners(self.config, self.owners, self.control, self.changes, latest_date)
         self.added_owners.look()
 
-    def _owners(self, require: Callable[[Bulletins, str, str], None]) -> Owners:
-        not_removed = partial(require_not_removed, self.bulletins, self.changes, self.requests)
-        return Owners(self.config.path(self.config.owners), partial(require, self.bulletins), not_removed)
+    def _owners(self, require: Callable[[View, str, str], None]) -> Owners:
+        views = partial(self.sources.views, ADMITTED)
+
+        def listed(name: str, request: str) -> None:
+            views().require(lambda view: require(view, name, request))
+
+        def not_removed(name: str, identity: PublicIdentity) -> None:
+            views().require(lambda view: require_not_removed(view, name, identity, self.requests))
+
+        return Owners(self.config.path(self.config.owners), listed, not_removed)
 
     def _open_gate(self) -> None:
         me = self.config.id
-        self.gate = Gate(
-            me,
-            roster_expires_at=self.roster.expires_at,
-            owners=self.owners,
-            delegates=Delegates(me, self.changes, self.control, self.bulletins, cache(self.store.recipient)),
-            control=self.control,
-            name_keys=NameKeys(self.owners, self.control, self.changes, self.requests, self.added_owners),
+        store = self.store
+        own = Own(
+            id=me,
             epochs=self.epochs,
+            restored=self.restore_state,
+            witness=self.witness,
+            withdrawn=self.withdrawn,
+            requests=self.requests,
+            added=self.added_owners,
+            quota=Quota(self.config.releases_per_owner_per_hour, store.releases_since(self.now - 3600)),
+            has_answered=store.has_release,
+        )
+        self.revoked_grants = RevokedGrants(store, self.control, int(self.clock()))
+        rights = Rights(self.control, self.revoked_grants)
+        data_epochs = DataEpochs(me, self.epochs, self.restore_state, self.changes, self.sources)
+        checks = Checks(
+            own=own,
+            control=self.control,
+            delegates=Delegates(me, self.control, cache(store.recipient)),
+            starts=JobStarts(store, self.epochs, self.witness, self.changes),
+            leases=self.leases,
+            policy=self.policy,
+            rights=rights,
+            data_sets=DataSets(self.control, data_epochs, rights),
+            runs=self.reader.runs,
+            drill=self.canary.at_gate,
+        )
+        self.gate = Gate(
+            checks,
+            data_epochs=data_epochs,
             canary=self.canary,
             leases=self.leases,
-            withdrawn=self.withdrawn,
-            roster_digest=self.roster.digest,
-            appraisals=self.appraisals,
             windows=self.windows,
-            policy=self.policy,
-            quota=Quota(self.config.releases_per_owner_per_hour, self.store.releases_since(self.now - 3600)),
             witness=self.witness,
             reader=self.reader,
-            job_starts=JobStarts(self.store, self.epochs, self.witness, self.changes),
-            keystore=self.store,
-            restore_state=self.restore_state,
+            keystore=store,
             clock=self.clock,
         )
 
     def _open_waiting_periods(self) -> None:
-        changes = self.changes
-        self.waiting = WaitingPeriods(
+        self.waiting = waiting = WaitingPeriods(
             self.store, self.reader, self.steady, self.config.waiting_period, self.gate.require_roster
         )
-        no_listed_third = partial(require_no_listed_third, self.bulletins, changes, self.owners, self.requests)
-        vouch_for_transfers(
-            self.waiting, self.control, self.withdrawn, self.roster, changes, self.bulletins, no_listed_third
-        )
-        self.waiting.words[Notice.KIND] = release_in_words
+        self.vouching = Vouching(self.control, self.requests, self.withdrawn.current)
+        waiting.to_begin[transfers.KIND] = self.vouching.check_begin
+        waiting.to_continue[transfers.KIND] = self.vouching.check_continue
+        waiting.to_end[transfers.KIND] = self.vouching.check_end
+        waiting.words[transfers.KIND] = self.vouching.words
+        waiting.words[Notice.KIND] = release_in_words
 
     def _open_legacy(self) -> None:
         me = self.config.id
         identity = self.own.identity
-        grants = self.gate.revoked_grants
+        grants = self.revoked_grants
         self.older_epochs = OlderEpochs(self.store, self.epochs, self.changes)
         self.changes.offers += [
             lambda: grants.offers(self.changes, me, identity, int(self.clock()), self.older_list.covered),
@@ -249,21 +287,23 @@ class _Assembly:
 
     def _open_ceremonies(self) -> None:
         self.seat = CeremonySeat(
-            self.config.id,
-            self.own.identity,
-            self.roster,
-            self.roster.digest,
-            self.roster.quorum_of(),
-            self.store,
-            self.epochs,
-            self.certificates,
-            self.clock,
-            self.canary,
-            self.restore_state,
-            self.changes,
-            self.reader.require_current,
-            self.gate.require_roster,
-            self.gate.require_policy,
+            me=self.config.id,
+            identity=self.own.identity,
+            roster=self.roster,
+            roster_digest=self.roster.digest,
+            quorum=self.roster.quorum_of(),
+            sources=self.sources,
+            changes=self.changes,
+            keystore=self.store,
+            epochs=self.epochs,
+            certificates=self.certificates,
+            clock=self.clock,
+            canary=self.canary,
+            restore_state=self.restore_state,
+            needing=partial(needing, self.store),
+            require_current=self.reader.require_current,
+            require_roster=self.gate.require_roster,
+            require_policy=self.gate.checks.require_policy,
         )
         self.ceremonies = Ceremonies(self.seat, self.policy, self.config.auto_approve)
         self.consents = OpenConsents(self.seat)
@@ -272,12 +312,12 @@ class _Assembly:
     def _open_notices(self) -> None:
         ledger_decides = bool(self.roster.cluster_id)
         listed = self._owners(require_listed) if ledger_decides else self.owners
-        of_signers = Control(listed, self.changes)
+        of_signers = Control(listed, self.sources)
         self.notices = DataNotices(
             self.store,
             of_signers,
             self.withdrawn,
-            members=TeamMembers(self.changes, listed, of_signers, self.requests, self.withdrawn.require_signer),
+            members=TeamMembers(of_signers, self.requests, self.withdrawn.require_signer),
             cluster=self.config.cluster,
             ledger_decides=ledger_decides,
             me=self.config.id,
@@ -335,6 +375,10 @@ class _Assembly:
             leases=self.leases,
             withdrawn=self.withdrawn,
             gate=self.gate,
+            sources=self.sources,
+            appraisals=self.appraisals,
+            revoked_grants=self.revoked_grants,
+            vouching=self.vouching,
             owners=self.owners,
             awaited_owners=self.awaited_owners,
             added_owners=self.added_owners,

@@ -15,6 +15,9 @@ from keyquorum_custodian.canary import Canary
 from keyquorum_custodian.ceremonies.consents import OpenConsents
 from keyquorum_custodian.ceremonies.steps import Ceremonies
 from keyquorum_custodian.config import CustodianConfig
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.vouching import Vouching
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.records import DESTROYED
@@ -26,6 +29,8 @@ from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
+from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.gate import Gate
 from keyquorum_custodian.release.leases import Leases
 from keyquorum_custodian.release.policy import CustodianPolicy
@@ -40,7 +45,6 @@ from keyquorum_custodian.trust.added_owners import AddedOwners
 from keyquorum_custodian.trust.awaited_owners import AwaitedOwners
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
-from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.data_notices import DataNotices
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
@@ -77,6 +81,10 @@ class Node:
     leases: Leases
     withdrawn: Withdrawn
     gate: Gate
+    sources: Sources
+    appraisals: Appraisals
+    revoked_grants: RevokedGrants
+    vouching: Vouching
     owners: Owners
     awaited_owners: AwaitedOwners
     added_owners: AddedOwners
@@ -132,6 +140,11 @@ class Node:
         found += self.restoration.warnings()
         found += self.reader.rivals.warnings() or self.rosters.warnings(self.current_until)
         return found + (self.decisions.warnings() if self.decisions else [])
+
+    def flush(self) -> None:
+        """Write the data that need not be on the disk before an answer. Raises ``STORAGE``."""
+        self.appraisals.flush(int(self.clock()))
+        self.policy.flush()
 
     def close(self) -> None:
         """Wipe the seeds in memory and close the keystore."""

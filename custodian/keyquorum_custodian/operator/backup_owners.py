@@ -30,13 +30,17 @@ from keyquorum_core.recovery.request import Cover
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.backup.create import OWNER, REQUEST
 from keyquorum_custodian.config import REQUESTS, CustodianConfig
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.holders import listings, possible_entries
+from keyquorum_custodian.decide.owners.name_keys import NameKeys
+from keyquorum_custodian.decide.records import require_not_erased
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.verified import Facts
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.added_owners import AddedOwners
-from keyquorum_custodian.trust.control import Control
-from keyquorum_custodian.trust.holders import RequestIdentities, listings, possible_entries
-from keyquorum_custodian.trust.name_keys import NameKeys
+from keyquorum_custodian.trust.bulletins import Bulletins
+from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners
 
 __all__ = ["BackupOwners", "backup_owners"]
@@ -71,9 +75,10 @@ class BackupOwners:
         self._change: Record | None = None
         self._requests = RequestIdentities(config.directory)
         self._owners = Owners(self._folders[OWNER], self._require_listed, self._require_not_removed)
-        self._control = Control(self._owners, self._changes)
+        no_documents = Bulletins(config.directory, (), cluster="", operators={}, threshold=1, keystore=store, clock=int)
+        self._sources = Sources(self._changes, no_documents, roster)
+        self._control = Control(self._owners, self._sources)
         self._added = AddedOwners(config, self._owners, self._control, self._changes, lambda: 0)
-        self._name_keys = NameKeys(self._owners, self._control, self._changes, self._requests, self._added)
         self._revocations: list[Revocations] = []
         self._is_known = True
         self.has_changes = False
@@ -118,7 +123,7 @@ class BackupOwners:
 
     def require(self, cover: Cover, item: Item, certificate: EpochCertificate, custodian: str) -> None:
         """Checks one item of an admitted owner. Raises ``REVOKED``, ``UNKNOWN_OWNER``, ``POLICY``, ``KEY_STATE``."""
-        self._changes.require_not_erased(item.key_id, item.epoch)
+        self._sources.views().require(lambda view: require_not_erased(view, item.key_id, item.epoch))
         epoch = Facts.of(certificate, {})
         if isinstance(item, JobKey):
             _require_same_name(cover, item.manifest.owner)
@@ -132,9 +137,15 @@ class BackupOwners:
             if about.layout == "job" or not self._is_known:
                 about.require_owner(cover.owner_identity)
             elif about.owner_identity != cover.owner_identity:
-                self._control.require_inherited(about.owner, about.owner_identity, cover.owner_identity, epoch)
+                sealer = about.owner, about.owner_identity
+                self._control.require(lambda names: names.require_inherited(*sealer, cover.owner_identity, epoch))
         elif self._is_known:
-            self._name_keys.require(cover.owner, epoch, was_absent=custodian in certificate.absent)
+            was_absent = custodian in certificate.absent
+            self._control.require(
+                lambda names: NameKeys(names, self._requests, self._added).require(
+                    cover.owner, epoch, was_absent=was_absent
+                )
+            )
 
     def _write(self, name: str, data: bytes) -> None:
         for prefix, suffix in ((OWNER, ".json"), (REQUEST, "")):
@@ -156,7 +167,7 @@ class BackupOwners:
         return bool(
             (self._folders[OWNER] / f"{name}.json").exists()
             or self._changes.has(transferred(name))
-            or listings(name, self._changes)
+            or listings(self._sources.views().newest, name)
             or self._added.of(name)
             or any(listed == name for listed, _ in self._members() or ())
         )
@@ -183,7 +194,7 @@ class BackupOwners:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the operators have removed {name} from the list of members")
 
     def _require_not_removed(self, name: str, identity: PublicIdentity) -> None:
-        for entry in possible_entries(name, identity.fingerprint, self._changes, self._requests):
+        for entry in possible_entries(self._sources.views().newest, name, identity.fingerprint, self._requests):
             self._require_listed(name, entry.request)
 
 

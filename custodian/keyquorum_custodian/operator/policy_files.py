@@ -23,8 +23,8 @@ from keyquorum_core.policy.facts import Seat
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.workloads import ISSUERS
 from keyquorum_custodian.config import load_config
+from keyquorum_custodian.decide.release.policy import policy_kinds
 from keyquorum_custodian.keystore.store import open_keystore
-from keyquorum_custodian.release.policy import policy_kinds
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, replace_file
 from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_custodian.trust.review import ACCEPTED

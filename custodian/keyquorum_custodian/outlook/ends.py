@@ -60,7 +60,7 @@ def obstacle(node: Node) -> str:
         node.reader.rivals.require_none()
         if (needed := node.changes.needed_roster()) is not None and int(node.clock()) > node.current_until:
             return f"its admin has not accepted roster {needed.version} in time"
-        node.gate.require_ready()
+        node.gate.dry_run().require_ready()
     except KeyquorumError as error:
         return _words(error)
     return ""

@@ -65,11 +65,11 @@ class _UsedUpError(RefusedError):
 class Judge:
     """Judges under the present documents. Make another when one of them changes, or when an end passes.
 
-    Raises the errors of :meth:`Gate.require_ready`.
+    Raises the errors of :meth:`DryRun.require_ready`.
     """
 
     def __init__(self, node: Node) -> None:
-        node.gate.require_ready()
+        node.gate.dry_run().require_ready()
         self._node = node
         self._engines = node.policy.all_in_force()
         self._policies = [(Foresight(engine.policies), situation) for engine, situation in self._engines]
@@ -141,7 +141,7 @@ class Judge:
 
     def _data(self, stored: Stored, header: DataSetHeader) -> _End:
         """Its owner can open it, or else a job of its owner."""
-        gate, about = self._node.gate, header.description
+        gate, about = self._node.gate.dry_run(), header.description
         gate.require_data(stored.data, gate.require_asker(about.owner, "", header.key_id, header.epoch))
         end = self._at_home_or_in_a_job(header, about.owner, Wanted(regions=[about.regions]))
         return min(end, self._of_members([about.owner]))
@@ -167,7 +167,7 @@ class Judge:
 
     def _grant(self, stored: Stored, header: DataSetHeader, grant: Grant) -> _End:
         """A job of the grantee that keeps within the grant, or the grantee itself if it may decrypt."""
-        gate, about = self._node.gate, header.description
+        gate, about = self._node.gate.dry_run(), header.description
         gate.require_data(stored.data, gate.require_grantee(header, grant))
         self._require_runs(grant)
         role = WORKER if grant.fixes_modes or grant.outputs else None if grant.decrypt else self._workers.role_of_jobs
@@ -182,12 +182,12 @@ class Judge:
 
     def _manifest(self, service: StoredService) -> _End:
         check_window(service.manifest, self._now())
-        self._node.gate.require_service(service.manifest, service.digest, service.facts.job_id)
+        self._node.gate.dry_run().require_service(service.manifest, service.digest, service.facts.job_id)
         return _NEVER
 
     def _service(self, stored: Stored, service: StoredService) -> _End:
         """A new agent on a machine that the service names."""
-        gate, signed = self._node.gate, service.manifest
+        gate, signed = self._node.gate.dry_run(), service.manifest
         self._manifest(service)
         if stored.refusal is not None:
             raise stored.refusal.with_traceback(None)
@@ -208,13 +208,13 @@ class Judge:
     def _require_runs(self, grant: Grant) -> None:
         try:
             if grant.runs:
-                self._node.gate.runs.require_left(grant, "", "")
+                self._node.reader.runs.require_left(grant, "", "")
         except RefusedError as error:
             raise _UsedUpError(error.reason, error.message, next_step=error.next_step) from None
 
     def _of_members(self, owners: Iterable[str]) -> _End:
         """An owner who joined through the board counts only while the list of members is in date."""
-        acting = map(self._node.control.acting_for, owners)
+        acting = [each for owner in owners for each in self._node.control.acting_for(owner)]
         return _NEVER if self._joined.isdisjoint(acting) else self._end_of([ADMITTED.name])
 
     def _situations(self, now: int) -> list[tuple[Foresight, Situation]]:

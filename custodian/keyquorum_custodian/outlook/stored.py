@@ -11,7 +11,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.policy.facts import JobFacts
-from keyquorum_custodian.release.data_sets import Data, read_data
+from keyquorum_custodian.decide.permits import Data
+from keyquorum_custodian.decide.release.data_sets import read_data
 from keyquorum_protos.v1 import outlook_pb2 as pb
 
 __all__ = ["Stored", "StoredService", "read_stored"]

@@ -156,8 +156,8 @@ class Verdicts:
         facts: set[tuple[Hashable, Hashable]] = {
             *(((each.key_id, each.epoch), each.state) for each in node.epochs.all()),
             *((where, "withheld") for where in node.restore_state.withheld),
-            *((owner, "over its quota") for owner in node.gate.over_quota()),
-            (_RUNS, node.gate.runs.total()),
+            *((owner, "over its quota") for owner in node.gate.checks.own.quota.exhausted(int(node.clock()))),
+            (_RUNS, node.reader.runs.total()),
         }
         changed = {name for name, _ in facts ^ self._facts}
         # A leaf that was read before may have been decided since.
@@ -172,7 +172,7 @@ class Verdicts:
         node = self._node
         problems = []
         for check in (
-            node.gate.require_ready,
+            node.gate.dry_run().require_ready,
             lambda: node.bulletins.find(REFERENCE_VALUES),
             lambda: node.bulletins.find(INVENTORY),
         ):
@@ -188,7 +188,7 @@ class Verdicts:
             tuple((each.what, each.at) for each in waiting_roster_ends(node)),
             tuple(owners),
             node.quarantine.subjects,
-            node.gate.revoked_grants.count(),
+            node.revoked_grants.count(),
             sum(each.at <= now for each in ends(node)),
             sum(0 < verdict.until <= now for _, verdict in self._general),
             now // 60 if timed else 0,

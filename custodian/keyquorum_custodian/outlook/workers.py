@@ -16,8 +16,8 @@ from keyquorum_core.attestation.roles import AGENT, WORKER, AcceptedImage
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.policy.facts import NEVER_INSPECTED, WorkerFacts
+from keyquorum_custodian.decide.release.workers import keeps_inspection
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.release.appraisals import keeps_inspection
 from keyquorum_runtime.timestamps import moment
 
 __all__ = ["Candidate", "Wanted", "Workers"]
@@ -73,12 +73,10 @@ class Workers:
     def __init__(self, node: Node) -> None:
         self._clock = node.clock
         self._revocations = node.withdrawn.current()
-        self._references = [node.bulletins.get(REFERENCE_VALUES).value]
-        listed = node.bulletins.get(INVENTORY).value.machines
-        # A change that waits for a review already restricts.
-        self._references += [each.value for each in node.bulletins.upcoming(REFERENCE_VALUES)]
-        for inventory in node.bulletins.upcoming(INVENTORY):
-            later = inventory.value.machines
+        views = node.sources.views(REFERENCE_VALUES, INVENTORY)
+        self._references = [each.value for each in views.versions(REFERENCE_VALUES)]
+        listed, *others = (each.value.machines for each in views.versions(INVENTORY))
+        for later in others:
             listed = {hardware: each for hardware, each in listed.items() if _stays(each, later.get(hardware))}
         self._images = _common_images(self._references)
         self._machines: dict[tuple[Machine, str], KeyquorumError | None] = {}

@@ -1,22 +1,14 @@
-"""Decides whether this custodian releases a share (docs/spec/release.md).
+"""Releases shares, and stores what the checks need (docs/spec/release.md). ``decide.release`` has the rules.
 
-- ``gate``: checks a request, step by step
-- ``leaf``: the gate's checks of the ledger entry
-- ``data_sets``: the gate's checks of headers and grants
-- ``services``: the gate's check of a service
-- ``slots``: the gate's checks of a request for slots
-- ``delegates``: the gate's checks of members and workloads
-- ``rights``: whether a grant or a service is in force
+- ``gate``: gets a permit, has the share made, and records the release
 - ``windows``: nonces and answer keys that are valid for seconds
 - ``appraisals``: a cache of accepted evidence
 - ``appraisal_codec``: the encoding of appraisals in the keystore
-- ``policy``: this custodian's own Cedar policies
-- ``approvals``: counts the people who have approved a release
+- ``policy``: the time and the warnings of this custodian's own policies
 - ``leases``: which workers hold a key, and until when
 - ``lease_count``: how many leases are in force
-- ``job_starts``: whether a job began before its epoch was retired
-- ``revocations``: applies the operators' revocations
+- ``job_starts``: the ledger's size at the end of each grace period
+- ``revocations``: applies the operators' revocations to leases
 - ``quarantine``: workers that failed a repeated attestation
-- ``quota``: releases per owner and hour
 - ``tpm_counters``: reset and clock counters of TPMs
 """

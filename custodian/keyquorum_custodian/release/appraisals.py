@@ -10,36 +10,33 @@ there, so that only this custodian can have written them. Revocations delete the
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import asdict, replace
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import asdict
 from functools import partial
-from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 from keyquorum_core.attestation.appraisal import Appraisal, appraise
 from keyquorum_core.attestation.evidence_type import FOREVER
-from keyquorum_core.attestation.inventory import INVENTORY, Inspection
+from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.cache import Cache
 from keyquorum_core.collateral.objections import check_against
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_custodian.decide.release.workers import common_appraisal
+from keyquorum_custodian.decide.views import Sources, Views
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.appraisal_codec import decode, encode
 from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_custodian.release.windows import Windows
-from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
 
 if TYPE_CHECKING:
     from keyquorum_core.attestation.services import Service
 
-__all__ = ["CONTEXT_KINDS", "Appraisals", "keeps_inspection"]
+__all__ = ["Appraisals"]
 
 _CAPACITY = 1024
 _STEP = 32  # appraisals to decrypt at a time, in about 2 ms
-CONTEXT_KINDS = (REFERENCE_VALUES.name, INVENTORY.name, "policy")
-"""The documents whose digests are part of the cache key."""
 
 
 class Appraisals:
@@ -47,17 +44,19 @@ class Appraisals:
 
     def __init__(
         self,
-        bulletins: Bulletins,
+        sources: Sources,
         own_id: str,
         windows: Windows,
         keystore: Keystore,
         tpms: Tpms,
         services: Sequence[Service] = (),
         collateral: KeptCollateral | None = None,
+        policy_digest: Callable[[], str] = str,
     ) -> None:
         self._collateral = collateral
         self._services = services
-        self._bulletins = bulletins
+        self._sources = sources
+        self._policy_digest = policy_digest
         self._own_id = own_id
         self._windows = windows
         self._keystore = keystore
@@ -72,11 +71,10 @@ class Appraisals:
         """Return the appraisal of ``document`` at ``now``. ``digest`` is the document's SHA-256.
 
         Raises the errors of :func:`keyquorum_core.attestation.appraisal.appraise`. If reference values or inventory are
-        missing or expired, it raises the error of :meth:`~keyquorum_custodian.trust.bulletins.Bulletins.get`.
+        missing or expired, it raises the error of :meth:`View.required`.
         """
-        reference = self._bulletins.get(REFERENCE_VALUES).value
-        inventory = self._bulletins.get(INVENTORY).value
-        self._follow()
+        views = self._sources.views(REFERENCE_VALUES, INVENTORY)
+        self._follow(views)
         kept = self._kept.get(digest)
         if kept is None:
             kept = self._load(digest, now)
@@ -91,14 +89,9 @@ class Appraisals:
                 tpm=self._tpms,
                 services=self._services,
             )
-            kept = judge(reference, inventory)
-            # A removed image or machine must not wait for a review, or for a decision that the coordinator delays.
-            values, machines = self._bulletins.upcoming(REFERENCE_VALUES), self._bulletins.upcoming(INVENTORY)
-            for value, machine in zip_longest(values, machines):
-                following = judge(value.value if value else reference, machine.value if machine else inventory)
-                kept = _common(kept, following)
+            kept = common_appraisal(views, judge)
             self._compared.pop(digest, None)
-            self._compare_with_collateral(document, digest, now)
+            self._compare_with_collateral(views, document, digest, now)
             self._tpms.remember(kept.tpm_states)
             self._unsaved[digest] = kept
             self._kept[digest] = kept
@@ -109,10 +102,10 @@ class Appraisals:
             # Evidence that was accepted for one job could lack a type that this job requires.
             kept.require_types(required_types)
             # The coordinator could send evidence again that was accepted before its vendor revoked the chip.
-            self._compare_with_collateral(document, digest, now)
+            self._compare_with_collateral(views, document, digest, now)
         return kept
 
-    def _compare_with_collateral(self, document: bytes, digest: bytes, now: int) -> None:
+    def _compare_with_collateral(self, views: Views, document: bytes, digest: bytes, now: int) -> None:
         """Once for each bundle, and again when an exception ends, or one of the bundle's files begins."""
         if self._collateral is None:
             return
@@ -122,13 +115,11 @@ class Appraisals:
         compared_with, due_at = self._compared.get(digest, (b"", 0))
         if bundle is None or (compared_with == bundle_digest and now < due_at):
             return
-        accepted, upcoming = self._bulletins.get(REFERENCE_VALUES), self._bulletins.upcoming(REFERENCE_VALUES)
-        # A host could leave out the vendor's list that revokes its chip.
-        check_against(bundle, document, accepted.value, now)
-        for each in upcoming:
-            # With older collateral, a host could go on using an exception that the operators have ended.
-            check_against(bundle, document, each.value, now)
-        dates = [until + 1 for each in (accepted, *upcoming) for _, until in each.value.grace_periods]
+        references = [each.value for each in views.versions(REFERENCE_VALUES)]
+        for reference in references:
+            # A host could leave out the vendor's list that revokes its chip.
+            check_against(bundle, document, reference, now)
+        dates = [until + 1 for each in references for _, until in each.grace_periods]
         dates += [span.issued_at for span in bundle.spans.values()]
         self._compared[digest] = bundle_digest, min((each for each in dates if each > now), default=FOREVER)
 
@@ -144,10 +135,14 @@ class Appraisals:
 
     def rules_changed(self, before: Appraisal, now: int) -> bool:
         """Whether an unchanged machine might be refused now: by other documents, or after a grace period."""
-        for kind, used in ((REFERENCE_VALUES, before.reference_digest), (INVENTORY, before.inventory_digest)):
-            if self._bulletins.digest(kind.name) != used or self._bulletins.upcoming(kind):
-                return True
-        reference = self._bulletins.get(REFERENCE_VALUES).value
+        views = self._sources.views(REFERENCE_VALUES, INVENTORY)
+        used = before.reference_digest, before.inventory_digest
+        # No one is quarantined for a document that is not decided, or not accepted.
+        if any(
+            views.each(lambda view: (view.required(REFERENCE_VALUES).digest, view.required(INVENTORY).digest) != used)
+        ):
+            return True
+        reference = views.newest.required(REFERENCE_VALUES).value
         return any(before.attested_at <= until < now for _, until in reference.grace_periods)
 
     def drop(self, hardware: Collection[str]) -> Iterator[None]:
@@ -171,11 +166,12 @@ class Appraisals:
                 self._keystore.drop_appraisals(gone)
             yield
 
-    def _follow(self) -> None:
+    def _follow(self, views: Views) -> None:
         """Clear the cache in memory if one of the documents has changed."""
-        digests = tuple(map(self._bulletins.digest, CONTEXT_KINDS))
-        for each in (*self._bulletins.upcoming(REFERENCE_VALUES), *self._bulletins.upcoming(INVENTORY)):
-            digests += (each.digest,)
+        reference, *later_references = views.versions(REFERENCE_VALUES)
+        inventory, *later_inventories = views.versions(INVENTORY)
+        later = (each.digest for each in (*later_references, *later_inventories))
+        digests = reference.digest, inventory.digest, self._policy_digest(), *later
         if digests != self._digests:
             self._digests = digests
             services = (json.dumps(asdict(each)) for each in self._services)
@@ -187,47 +183,3 @@ class Appraisals:
     def _load(self, digest: bytes, now: int) -> Appraisal | None:
         row = self._keystore.appraisal(digest, self._context, now)
         return None if row is None else decode(row)
-
-
-def _common(accepted: Appraisal, following: Appraisal) -> Appraisal:
-    """The appraisal under the accepted documents, if the ledger's newest ones say nothing less of the worker.
-
-    Policies and grants can depend on every fact. So a worker whose facts change gets nothing until the change is
-    accepted. Raises :class:`RefusedError` (``APPROVAL``).
-    """
-    before, after = accepted.machine.inspection, following.machine.inspection
-    # The operators could have found that the machine is in another place, or belongs to someone else.
-    if replace(accepted.machine, inspection=after) != following.machine:
-        raise _not_accepted("machine")
-    if not keeps_inspection(before, after):
-        raise _not_accepted("inspection")
-    # The image could have lost the name that a policy, a grant or a service trusts.
-    if _names(accepted) != _names(following):
-        raise _not_accepted("image")
-    if accepted.development != following.development:
-        raise _not_accepted("image")
-    # A worker's image could have become an agent's, which runs its owner's own programs.
-    if not accepted.roles <= following.roles:
-        raise _not_accepted("roles")
-    return replace(accepted, not_after=min(accepted.not_after, following.not_after))
-
-
-def _names(appraisal: Appraisal) -> list[tuple[str, str]]:
-    """A service names an image for each type of evidence. On Azure, that is the paravisor."""
-    return [(item.image, item.software) for item in appraisal.items]
-
-
-def keeps_inspection(before: Inspection | None, after: Inspection | None) -> bool:
-    """Whether a machine's inspection stays, or is only repeated by the same inspector."""
-    # The operators could have withdrawn it. A policy could forbid the inspector of a first one.
-    if before is None or after is None:
-        return before is after
-    return after.by == before.by and after.at >= before.at
-
-
-def _not_accepted(what: str) -> RefusedError:
-    return RefusedError(
-        Reason.APPROVAL,
-        f"the operators have changed this worker's {what}, and this custodian has not accepted the change yet",
-        next_step="Try again. If it lasts, ask the custodian's admin to run `keyquorum-custodian review`.",
-    )

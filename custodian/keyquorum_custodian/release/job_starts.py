@@ -1,74 +1,27 @@
-"""Checks that a job on a retired epoch began in time. Later jobs are refused (docs/spec/release.md).
+"""Stores the ledger's size at the end of each retired epoch's grace period.
 
-A job begins when its ``job.submitted`` leaf enters the ledger. This custodian knows that a job began in time if it
-released the job's key in time, or if the request contains that leaf. The coordinator writes the time into the leaf and
-could write a false one. Therefore the leaf's index must also be below the ledger's size at the end of the epoch's grace
-period. A quorum's cosignatures prove that size, and this custodian stores it when it learns it.
-
-A custodian that learns of the rotation or of that size late gives no grace: the leaf must be before the certificate's.
-
-A service can outlast its log. It also began in time if its owner listed it before the next epoch's certificate entered
-the ledger.
+:mod:`keyquorum_custodian.decide.release.job_starts` has the rule that uses it.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Final
-
-from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.changes.epochs import Span, key_topic
-from keyquorum_core.changes.owners import ServiceValue, service_topic
-from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.job.service import revocation_id
-from keyquorum_core.leaves.types import JobSubmitted
-from keyquorum_core.times import moment
-from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
+from keyquorum_custodian.decide.release.job_starts import LATE, START_GRACE, StartRule
+from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.ledger.witness import NOWHERE, Inclusion, Witness
+from keyquorum_custodian.ledger.witness import Witness
 
-__all__ = ["NO_FIRST_LEAF", "START_GRACE", "FirstLeaf", "JobStarts"]
-
-START_GRACE: Final = 300
-"""Grace period in seconds: jobs may still begin on an epoch after it was retired, because owners learn of the next one
-late."""
-_LATE: Final = 3600
-"""After this many seconds, a custodian's own time and closing size say too little about a rotation."""
+__all__ = ["JobStarts"]
 
 
-@dataclass(frozen=True, slots=True)
-class _Retirement:
-    """The leaf of the certificate that retired an epoch, and the date of its plan."""
-
-    index: int
-    ordered_at: int
-
-
-@dataclass(frozen=True, slots=True)
-class FirstLeaf:
-    """A job's ``job.submitted`` leaf (exact bytes), and the proof that the ledger contains it."""
-
-    leaf: bytes
-    inclusion: Inclusion
-
-
-NO_FIRST_LEAF: Final = FirstLeaf(b"", NOWHERE)
-"""Used when a request has no first leaf: the job's epoch is active, or the coordinator runs an earlier version."""
-
-
-class JobStarts:
+class JobStarts(StartRule):
     """Checks when jobs began, with the data of one custodian. Use it from the keystore's thread only."""
 
     def __init__(self, keystore: Keystore, epochs: Epochs, witness: Witness, changes: Changes) -> None:
-        self._changes = changes
-        self._retirements: dict[tuple[str, int], _Retirement | None] = {}
+        StartRule.__init__(self, changes, witness)
         self._keystore = keystore
         self._epochs = epochs
-        self._witness = witness
         self._closed = {
             (str(key_id), number(epoch)): (str(log), number(size))
             for key_id, epoch, log, size in keystore.select("SELECT key_id, epoch, log, size FROM closed_epochs")
@@ -80,117 +33,7 @@ class JobStarts:
         """The retired epochs that are not in ``_closed``, with the ends of their grace periods."""
         witness.on_vouched.append(self._close)
 
-    def require_in_time(
-        self, epoch: HeldEpoch, job_id: str, signed: Manifest, subject: bytes, first: FirstLeaf, now: int
-    ) -> None:
-        """Raise ``KEY_STATE`` unless the epoch is active, or the job began in time. ``subject`` is the digest of
-        ``signed``.
-
-        Raises for a first leaf that is wrong: ``LEAF``, ``MALFORMED``, ``WRONG_JOB``, ``LEDGER_CONFLICT`` (this
-        custodian has not accepted that tree), ``LEDGER_PROOF``.
-        """
-        if epoch.retired_at is None:
-            return
-        deadline, missed = epoch.retired_at + START_GRACE, self._missed(epoch)
-        # A coordinator could cut this custodian off, and so move the grace period to any later day.
-        if now <= deadline and missed is None:
-            return
-        if self._answered(job_id, deadline) or self._was_listed(epoch, signed, subject, deadline):
-            return
-        if not first.leaf:
-            raise _too_late(epoch, deadline, "the request does not show when the job began")
-        leaf, manifest_sha256 = JobSubmitted.parse(first.leaf), subject.hex()
-        # A coordinator could show the first leaf of an older job.
-        if (leaf.job_id, leaf.manifest_sha256) != (job_id, manifest_sha256):
-            raise RefusedError(
-                Reason.WRONG_JOB,
-                "the first ledger entry in the request belongs to another job",
-                expected=f"job {job_id}, manifest {manifest_sha256}",
-                actual=f"job {leaf.job_id}, manifest {leaf.manifest_sha256}",
-            )
-        # It could invent a leaf that is not in the ledger.
-        self._witness.require_included(leaf.hash(), first.inclusion)
-        # The job began too late, even by the coordinator's word.
-        if leaf.time > deadline:
-            raise _too_late(epoch, deadline, f"a first ledger entry of {moment(leaf.time)}")
-        log, size = self._closed.get((epoch.key_id, epoch.epoch), (self._witness.log, first.inclusion.size))
-        # In a later log, a new job can have a low index.
-        if log != self._witness.log or ((epoch.key_id, epoch.epoch) in self._closed_late and self._retired_in(epoch)):
-            raise _too_late(epoch, deadline, "a first ledger entry in a later ledger")
-        if missed is not None:
-            size = min(size, self._size_without_grace(missed))
-        # The coordinator could write an early time into a late leaf.
-        if first.inclusion.index >= size:
-            raise _too_late(
-                epoch, deadline, f"a first ledger entry with index {first.inclusion.index}, not below {size}"
-            )
-
-    def require_possible(self, epoch: HeldEpoch, job_id: str, signed: Manifest, subject: bytes) -> None:
-        """For a status: raise what :meth:`require_in_time` would, if a service's first leaf is from its signing."""
-        if epoch.retired_at is None or self._answered(job_id, deadline := epoch.retired_at + START_GRACE):
-            return
-        if self._was_listed(epoch, signed, subject, deadline):
-            return
-        if (missed := self._missed(epoch)) is not None:
-            deadline = min(deadline, self._changes.before(missed.index + 1)[1])
-        log, _ = self._closed.get((epoch.key_id, epoch.epoch), (self._witness.log, 0))
-        if log != self._witness.log or not self._changes.log_began_at() <= signed.issued_at <= deadline:
-            raise StateError(
-                Reason.KEY_STATE,
-                f"epoch {epoch.epoch} of key {epoch.key_id} is retired, and this ledger does not show that the service"
-                " began in time",
-                next_step="Its owner runs `keyquorum service update DIR`.",
-            )
-
-    def _was_listed(self, epoch: HeldEpoch, signed: Manifest, subject: bytes, deadline: int) -> bool:
-        """Whether this is a service that was in its owner's list when the ledger retired the epoch."""
-        if signed.options.service is None or (retirement := self._retirement(epoch)) is None:
-            return False
-        if retirement.index >= self._changes.stated_size:
-            return False
-        topic = service_topic(signed.owner_identity, signed.owner, signed.service.name)
-        listing = self._changes.at(topic.tag, retirement.index)
-        # An owner could list a new service under a retired epoch whose seeds were stolen.
-        if listing is None or revocation_id(subject) not in ServiceValue.of(listing.content).ids:
-            return False
-        # After a continuation that lost the certificate, a late list could enter before it, also with a false time.
-        for log in self._retired_in(epoch):
-            if (index := log.index_of(listing.digest)) is None or _is_retired(epoch, log, index):
-                return False
-        return self._changes.before(listing.index + 1)[1] <= deadline
-
-    def _retired_in(self, epoch: HeldEpoch) -> list[Changes]:
-        """The earlier logs in which this custodian has read a later epoch's certificate. This log may lack it."""
-        return [log for log, _ in self._changes.logs()[:-1] if _is_retired(epoch, log, MAX_INTEGER)]
-
-    def _retirement(self, epoch: HeldEpoch) -> _Retirement | None:
-        """The certificate that retired the epoch. It may be undecided."""
-        if (where := (epoch.key_id, epoch.epoch)) in self._retirements:
-            return self._retirements[where]
-        tag, size, following = key_topic(epoch.key_id).tag, MAX_INTEGER, None
-        while (found := self._changes.at(tag, size)) is not None and Span.parse(found.means).last > epoch.epoch:
-            size, following = found.index, found
-        if following is None:
-            return None
-        plan = peek_certificate(following.content).plan
-        # The epoch was retired before the ledger had any certificate of its key. A rotation can skip numbers.
-        is_older = found is None and plan.epoch > epoch.epoch + 1 and plan.certificate != epoch.certificate_digest
-        return self._retirements.setdefault(where, None if is_older else _Retirement(size, plan.created_at))
-
-    def _missed(self, epoch: HeldEpoch) -> _Retirement | None:
-        """The retirement, if this custodian may have learned of it or of the closing size late. It cannot tell that
-        from a slow ceremony."""
-        found = self._retirement(epoch)
-        if found is None or (epoch.key_id, epoch.epoch) in self._closed_late:
-            return found
-        return found if (epoch.retired_at or 0) > found.ordered_at + _LATE else None
-
-    def _size_without_grace(self, retirement: _Retirement) -> int:
-        # A later log could have new jobs before the certificate that it repeats.
-        return 0 if self._changes.is_repeated(retirement.index) else retirement.index
-
     def _answered(self, job_id: str, deadline: int) -> bool:
-        """Whether this custodian released the job's key to the owner or to a worker by ``deadline``."""
         return bool(
             self._keystore.select("SELECT 1 FROM leases WHERE job_id = ? AND granted_at <= ? LIMIT 1", job_id, deadline)
         ) or self._keystore.released_to_owner(job_id, deadline)
@@ -210,7 +53,7 @@ class JobStarts:
         closed = self._witness.log, size
         # A coordinator could cut this custodian off after the rotation, and enter jobs with false times meanwhile.
         # It can still withhold the leaves here, so only a release looks for the certificate.
-        late = {where for where in over if time > self._open[where] + _LATE}
+        late = {where for where in over if time > self._open[where] + LATE}
         with self._keystore.transaction():
             for where in over:
                 row = *where, *closed, int(where in late)
@@ -219,19 +62,3 @@ class JobStarts:
         self._closed_late |= late
         for where in over:
             del self._open[where]
-
-
-def _is_retired(epoch: HeldEpoch, log: Changes, size: int) -> bool:
-    found = log.at(key_topic(epoch.key_id).tag, size)
-    return found is not None and Span.parse(found.means).last > epoch.epoch
-
-
-def _too_late(epoch: HeldEpoch, deadline: int, actual: str) -> StateError:
-    return StateError(
-        Reason.KEY_STATE,
-        f"epoch {epoch.epoch} of key {epoch.key_id} is retired, and the job did not begin in time",
-        expected=f"a job whose first ledger entry is from {moment(deadline)} or earlier",
-        actual=actual,
-        next_step="Submit the job again with the key's newest epoch. If the job did begin in time,"
-        " upgrade the coordinator.",
-    )

@@ -13,11 +13,12 @@ and leases there are. The stored leases that match a version's new entries are r
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Final
 
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations, changes
+from keyquorum_custodian.decide.documents import accumulated
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.offload import Work, on_the_spot
 from keyquorum_custodian.release.leases import Leases
@@ -36,9 +37,15 @@ class Withdrawn:
     """
 
     def __init__(
-        self, bulletins: Bulletins, leases: Leases, keystore: Keystore, require_known: Callable[[], None]
+        self,
+        sources: Sources,
+        bulletins: Bulletins,
+        leases: Leases,
+        keystore: Keystore,
+        require_known: Callable[[], None],
     ) -> None:
         self._require_known = require_known
+        self._sources = sources
         self._bulletins = bulletins
         self._leases = leases
         self._keystore = keystore
@@ -57,23 +64,19 @@ class Withdrawn:
         found = self._bulletins.find(REVOCATIONS)
         self._require_known()
         present = NOTHING if found is None else found.value
-        # An entry applies from its leaf on. A lift applies only once the change is accepted.
-        upcoming = self._bulletins.upcoming(REVOCATIONS)
+        upcoming = self._bulletins.known(REVOCATIONS).upcoming
         digest = "+".join((present.digest, *(each.digest for each in upcoming)))
         if digest != self._known.digest:
-            for each in upcoming:
-                present = Revocations(each.version, digest, {**present.revoked, **each.value.revoked}, {})
+            present = accumulated(present, upcoming, digest)
             self._leases.end(present.revoked.keys() - self._known.revoked.keys(), Reason.REVOKED)
             self._known = present
         return self._known
 
     def require_unlisted(self, target: str, subject: str) -> None:
         """Raises ``REVOKED``. Unlike :meth:`current`, it needs no valid list: a new custodian must get its seeds."""
-        with suppress(KeyquorumError):
-            self._bulletins.find(REVOCATIONS)  # reads a file that the admin has put there
-        last = self._bulletins.last(REVOCATIONS) or NOTHING
-        for listed in (last, *(each.value for each in self._bulletins.upcoming(REVOCATIONS))):
-            listed.require_standing(target, subject)
+        for listed in self._sources.views(REVOCATIONS).each(lambda view: view.last(REVOCATIONS)):
+            if listed is not None:
+                listed.value.require_standing(target, subject)
 
     def require_signer(self, fingerprint: str) -> None:
         """For a change in the ledger, which is read only once, perhaps while the list has expired. Raises ``REVOKED``

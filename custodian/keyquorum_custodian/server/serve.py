@@ -111,6 +111,7 @@ class CustodianServer:
         self._collateral = CollateralService(
             node.collateral,
             node.changes,
+            node.sources,
             self._beside,
             self.metrics.registry,
             lambda: node.reader.require_current(int(node.clock())),
@@ -270,7 +271,7 @@ class CustodianServer:
 
     def _flush_now(self) -> None:
         try:
-            self._node.gate.flush()
+            self._node.flush()
         except KeyquorumError as error:
             self._log.error("appraisals could not be saved", **error.as_dict())
 

@@ -38,7 +38,7 @@ class Confirmations:
         leaf = self._changes.at(ROSTER.tag, self._changes.decided_size)  # decided in this log
         newest, me = self._changes.roster, self._identity.public
         # Version 1 has no earlier voters.
-        if leaf is None or newest is None or leaf.means == "1":
+        if leaf is None or newest is None or ROSTER.read(leaf) == 1:
             return []
         said = self._changes.word(leaf, me)
         # Each content enters only once, so it must not come while the ledger's roster lacks these keys.

@@ -191,7 +191,7 @@ class Decisions:
         """The voters that this custodian required ``before``, and those of every roster up to its ``own``."""
         found, earlier = self._changes.at(ROSTER.tag, own.index), [before]
         # The coordinator could show the decision of a roster in between only to others, who then go on under it.
-        while found is not None and int(found.means) > before.roster.version:
+        while found is not None and ROSTER.read(found) > before.roster.version:
             earlier.append(self._voters(found.digest))
             found = self._changes.at(ROSTER.tag, found.index)
         return earlier
@@ -203,7 +203,7 @@ class Decisions:
         # The operators could have signed further rosters while the coordinator kept an earlier one undecided.
         while not is_confirmed(leaf, self._changes, self._roster, cosigned):
             if (found := self._changes.at(ROSTER.tag, leaf.index)) is None:
-                return self._with_upgrade(earlier) if leaf.means != "1" else (earlier, True)
+                return self._with_upgrade(earlier) if ROSTER.read(leaf) != 1 else (earlier, True)
             earlier.append(self._voters(found.digest))
             leaf = found
         return earlier, True
@@ -240,7 +240,9 @@ class Decisions:
                 return False
             # The voters that an outdated roster lacks have not left. They could have decided another history.
             elif before.roster.version > self._roster.version:  # check
-                self._waits = f"this custodian must install roster {leaf.means}, because it lacks its voters' keys"
+                self._waits = (
+                    f"this custodian must install roster {ROSTER.read(leaf)}, because it lacks its voters' keys"
+                )
                 return False
             needed |= staying
             must_ask = must_ask or self._must_ask(before, staying, same_log=same_log, is_blank=is_blank)
@@ -254,7 +256,7 @@ class Decisions:
             return False
         if absent := self._must_read(earlier, leaf, cosigned):
             self._waits = f"it needs the cosignatures of {', '.join(sorted(absent))}"
-            if int(leaf.means) > self._roster.version:
+            if ROSTER.read(leaf) > self._roster.version:
                 self._waits += ". New keys count only after this custodian has installed the roster"
             return False
         return True

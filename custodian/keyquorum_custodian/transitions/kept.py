@@ -218,6 +218,7 @@ class Kept:
         for tag, digest, means, content, since in self._keystore.select("SELECT * FROM kept_changes ORDER BY since"):
             change = InForce(str(digest), str(means), 0, partial(self._changes.content, str(content)))
             self._kept.setdefault(str(tag), []).append((change, number(since)))
+        self._changes.lost_depth = max(map(len, self._kept.values()), default=0)
 
     def _still_kept(self, log: Changes, tag: str, size: int) -> list[InForce]:
         still = []

@@ -164,7 +164,7 @@ class Rosters:
     def _chain(self) -> list[bytes]:
         """The ledger's rosters after the one in use, the oldest first."""
         chain, size = [], MAX_INTEGER
-        while (found := self._changes.at(ROSTER.tag, size)) and int(found.means) > self._roster.version:
+        while (found := self._changes.at(ROSTER.tag, size)) and ROSTER.read(found) > self._roster.version:
             chain.append(compact(found.content, MAX_CONTENT))
             size = found.index
         return chain[::-1]

@@ -3,14 +3,10 @@
 - ``delivery``: installs the documents from the coordinator's board
 - ``ledger_documents``: takes the operators' documents from the ledger
 - ``review``: whether this custodian's admin has approved a document
-- ``members``: whether the list of members has an owner
 - ``awaited_owners``: the listed owners whose keys have not come yet
 - ``owners``: operators, owners and hardware, read from files
-- ``control``: which identity controls an owner's name, and what it has inherited
-- ``holders``: which requests have had an owner's name, and when
+- ``holders``: whose each request to join is
 - ``added_owners``: which identity the admin has given a name, and until when
-- ``name_keys``: who gets the keys that depend on a name alone
-- ``team_members``: whether a team's delegate was a member at a leaf
 - ``collateral``: the vendors' newest revocations
 - ``bulletins``: the documents that the cluster's operators signed
 - ``approvals``: requests that wait for the operator, and the decisions

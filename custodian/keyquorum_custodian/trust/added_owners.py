@@ -9,34 +9,25 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
-from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_custodian.config import REQUESTS, CustodianConfig
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.files import Added
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import replace_file
-from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Added", "AddedOwners", "read_added"]
+__all__ = ["AddedOwners", "read_added"]
 
 _WHAT: Final = "the record of added owners"
 _MAX_BYTES: Final = 16 << 20
-
-
-class Added(NamedTuple):
-    """This identity could use the epochs in the ledger's decided ``history``, and perhaps others with dates up to
-    ``until``. There is no end while its file is there."""
-
-    fingerprint: str
-    until: int = MAX_INTEGER
-    history: str = NO_HISTORY
 
 
 def read_added(data: bytes) -> dict[str, Added]:

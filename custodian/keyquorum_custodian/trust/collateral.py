@@ -9,7 +9,7 @@ from pathlib import Path
 from keyquorum_core.attestation.formats.collateral_files import Span
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import Topic, document_topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, MAX_BUNDLE, SIGNER, CollateralBundle, Signers, open_bundle
 from keyquorum_core.collateral.objections import max_ages
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
@@ -56,7 +56,7 @@ class KeptCollateral:
             raise RefusedError(
                 Reason.ROLLBACK,
                 "the operators have appointed another collateral signer since",
-                expected=f"the ledger's appointment of version {in_ledger.means}",
+                expected=f"the ledger's appointment of version {document_topic(SIGNER.name).read(in_ledger)}",
                 actual=f"another one of version {bundle.rank[0]}",
             )
         # A replaced signer must not keep the ledger's signer out with a high version.

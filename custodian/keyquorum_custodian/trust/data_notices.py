@@ -30,11 +30,11 @@ from keyquorum_core.job.data_notice import (
 from keyquorum_core.legacy.signed_notices import read_notice, sign_receipt
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import Revocations
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.team_members import TeamMembers
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.trust.control import Control
-from keyquorum_custodian.trust.team_members import TeamMembers
 from keyquorum_runtime.timestamps import utc
 
 __all__ = [
@@ -44,7 +44,6 @@ __all__ = [
     "needing",
     "release_in_words",
     "require_no_slots",
-    "require_unneeded",
     "unregistered",
 ]
 
@@ -358,19 +357,6 @@ def unregistered(keystore: Keystore, key_id: str, epoch: int, owner: str, files:
 def needing(keystore: Keystore, key_id: str, epoch: int, now: int) -> list[RegisteredOwner]:
     """The owners that depend on the epoch now."""
     return [each for each in dependents(keystore, key_id, epoch) if each.files or each.keep_until > now]
-
-
-def require_unneeded(keystore: Keystore, key_id: str, epoch: int, now: int) -> None:
-    """Raise :class:`StateError` (``STATE``) while owners depend on the epoch. Only operators may destroy it then."""
-    if needed := needing(keystore, key_id, epoch, now):
-        raise StateError(
-            Reason.STATE,
-            f"owners still depend on key {key_id} epoch {epoch}, so its policy alone can't destroy it",
-            expected="no registered files, or an operator's order",
-            actual="; ".join(map(str, needed))[:400],
-            next_step="Ask the owners to rewrap their files. If the epoch must go anyway, operators order it with"
-            " `keyquorum key destroy`.",
-        )
 
 
 def release_in_words(change: Bulletin) -> str:

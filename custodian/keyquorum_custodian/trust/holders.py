@@ -1,29 +1,20 @@
-"""Finds out which requests have had an owner's name, and whose they are (docs/spec/transfer.md, "Keys of a name").
-
-The ledger's marks name requests to join. An owner that joins again has another request, but is the same holder.
-"""
+"""Remembers whose each request to join is. The ledger has only their digests."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
-from keyquorum_core.changes.standing import first_named, renamed
-from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.config import REQUESTS
-from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
 
-__all__ = ["RESTORED", "Entry", "RequestIdentities", "listings", "possible_entries"]
+__all__ = ["RESTORED", "RequestIdentities"]
 
 RESTORED: Final = ".restored"
 
@@ -117,43 +108,3 @@ class RequestIdentities:
             if SHA256_HEX.fullmatch(found):
                 return found
         return ""
-
-
-class Entry(NamedTuple):
-    """A request got a name from the list with this leaf and version. In a lost log the leaf is 0."""
-
-    request: str
-    leaf: int
-    version: int
-
-    def is_before(self, leaf: int | None, version: int) -> bool:
-        """Whether a list with this leaf and version is the entry's own, or a later one. None is no leaf."""
-        return self.leaf <= leaf if self.leaf and leaf is not None else self.version <= version
-
-
-def possible_entries(name: str, fingerprint: str, changes: Changes, identities: RequestIdentities) -> list[Entry]:
-    """The name's entries that may have this identity, without those that had ended at the last ``owner add``."""
-    entries = [Entry(each.means, each.index, _version_at(each.index, changes)) for each in listings(name, changes)]
-    # A continuation could leave out both the list with the entry and the one that has ended it.
-    for topic in (first_named(name), renamed(name)):
-        kept = changes.kept(topic.tag, changes.decided_size)
-        entries += [Entry(each.means, 0, peek_bulletin(each.content).version) for each in kept]
-    if not entries:
-        return []
-    members, request = identities.added(name)
-    leaf = changes.index_of(members)
-    if leaf is not None:
-        version = _version_at(leaf, changes)
-        entries = [each for each in entries if not each.is_before(leaf, version)]
-        entries = [Entry(request, leaf, version), *entries] if request else entries
-    return [e for e in entries if not identities.is_known(e.request) or identities.of(e.request) == fingerprint]
-
-
-def _version_at(leaf: int, log: Changes) -> int:
-    members = log.at(Topic(MEMBERS).tag, leaf + 1)
-    return 0 if members is None else int(members.means)
-
-
-def listings(name: str, log: Changes) -> list[InForce]:
-    """The marks of the lists that have given this name to another request, in order."""
-    return [*log.all_of(first_named(name)), *log.all_of(renamed(name))]

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Final, cast
 
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.topics import ROSTER, Topic
+from keyquorum_core.changes.topics import ROSTER, Topic, document_topic, number
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
@@ -23,9 +23,9 @@ from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.config import CustodianConfig
+from keyquorum_custodian.decide.documents import Accepted, Operators, Source
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.trust.bulletins import Accepted, Bulletins, Source, replace_file
-from keyquorum_custodian.trust.owners import Operators
+from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_custodian.trust.review import ACCEPTED, BOARD, LEDGER, DocumentReview
 from keyquorum_runtime.disk.file_stamps import settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
@@ -82,7 +82,7 @@ class LedgerDocuments:
         self._revoking_leaves = range(0)
         """The leaves in which :meth:`_replaced_revocations` has found these lists."""
         for each in self._followed:
-            bulletins.note_history(each.kind, partial(self._between, each.kind))
+            bulletins.known(each.kind).skipped = partial(self._between, each.kind)
         # It comes first: a data notice is judged only once, and a lift that is decided with it must count by then.
         changes.listeners.insert(0, self._ledger_moved)
         changes.held_back.append(self.held_back)
@@ -96,7 +96,7 @@ class LedgerDocuments:
         # All restrictions first, so that a failure below cannot delay one.
         self._follow_roster()
         for each in self._followed:
-            topic = Topic(each.kind.name)
+            topic = document_topic(each.kind.name)
             newest = [self._own(each, change) for change in changes.restricting(topic)]
             replaced: list[Accepted[Revocations]] = []
             if each.kind is REVOCATIONS and not changes.stated_size and not changes.has_earlier_decisions():
@@ -109,9 +109,10 @@ class LedgerDocuments:
             # An undecided lift must not end a decided restriction that this custodian cannot accept.
             restricting = {change.digest: change for change in (*newest, *decided) if change is not None}
             self._expect(each, restricting, cast("Sequence[Accepted[object]]", replaced))
-            self._bulletins.note_decided(each.kind, decided[-1].digest if decided else "")
+            versions = self._bulletins.known(each.kind)
+            versions.decided = decided[-1].digest if decided else ""
             if each.kind.name == POLICY_KIND and decided:
-                self._bulletins.note_replaced(each.kind, int(decided[-1].means) if self._is_left(decided[-1]) else 0)
+                versions.replaced = topic.read(decided[-1]) if self._is_left(decided[-1]) else 0
         for each in self._followed:
             self._accept(each, self._own(each, changes.decided(Topic(each.kind.name))))
             with suppress(KeyquorumError, OSError):  # it is tried again, and `status` says that the change waits
@@ -149,7 +150,7 @@ class LedgerDocuments:
                 own_threshold = 0 if each.kind.name in self._own_kinds else self._config.bulletin_threshold
                 threshold = max(roster.operator_threshold, own_threshold)
                 signers = Operators(identities=roster.operator_identities(), threshold=threshold)
-                self._bulletins.note_signers(each.kind, signers)
+                self._bulletins.known(each.kind).next_signers = signers
 
     def _ledger_state(self) -> object:
         """Differs after a document or a roster was read, decided or kept. Most changes are about other things."""
@@ -170,7 +171,7 @@ class LedgerDocuments:
             return
         followed.parsed = {digest: self._parse(followed, change) for digest, change in restricting.items()}
         readable = [each for each in followed.parsed.values() if each is not None]
-        self._bulletins.expect(followed.kind, [*readable, *replaced], self._is_older)
+        self._bulletins.known(followed.kind).expect([*readable, *replaced], self._is_older)
         followed.expected = expected
 
     def _parse(self, followed: _Followed, change: InForce) -> Accepted[object] | None:
@@ -202,12 +203,13 @@ class LedgerDocuments:
 
     def _is_usable(self, followed: _Followed, change: InForce) -> bool:
         parsed = self._parse(followed, change)
-        return parsed is not None and self._bulletins.has_begun(parsed)
+        return parsed is not None and parsed.issued_at <= self._bulletins.now()
 
     def _not_replaced_by(self, followed: _Followed, change: InForce) -> InForce | None:
         """The earlier change that a custodian keeps in place of this one, if it has accepted each as it came."""
         if followed.rivals[0] != change.digest:
-            followed.rivals = change.digest, self._not_lower(followed.kind.name, change.index, int(change.means))
+            version = document_topic(followed.kind.name).read(change)
+            followed.rivals = change.digest, self._not_lower(followed.kind.name, change.index, version)
         for each in followed.rivals[1]:
             if self._own(followed, each) is each and self._is_usable(followed, each):
                 return each
@@ -215,26 +217,28 @@ class LedgerDocuments:
 
     def _not_lower(self, kind: str, index: int, version: int) -> list[InForce]:
         """The changes before this leaf with at least this version. The highest is first, and of these the earliest."""
-        topic, found = Topic(kind), list[InForce]()
-        count = sum(int(each) >= version for each in self._changes.meanings(topic, index))
+        topic = document_topic(kind)
+        found: list[InForce] = []
+        count = sum(number(each) >= version for each in self._changes.meanings(topic, index))
         while len(found) < count and (earlier := self._changes.at(topic.tag, index)) is not None:
-            if int(earlier.means) >= version:
+            if topic.read(earlier) >= version:
                 found.append(earlier)
             index = earlier.index
-        return sorted(found, key=lambda each: (-int(each.means), each.index))
+        return sorted(found, key=lambda each: (-topic.read(each), each.index))
 
     def _between(self, kind: BulletinKind[object], low: int, high: int) -> Iterator[Accepted[object]]:
         """The usable decided changes with a version between these two, the earliest first."""
-        topic, digests = Topic(kind.name), list[str]()
+        topic = document_topic(kind.name)
+        digests: list[str] = []
         change = self._changes.decided(topic)
         while change is not None:
-            if low < int(change.means) < high:
+            if low < topic.read(change) < high:
                 digests.append(change.digest)
             change = self._changes.at(topic.tag, change.index)
         for digest in reversed(digests):
             content = self._changes.content(digest)
             with suppress(KeyquorumError):
-                if self._bulletins.has_begun(parsed := Accepted.of(peek_bulletin(content), kind)):
+                if (parsed := Accepted.of(peek_bulletin(content), kind)).issued_at <= self._bulletins.now():
                     yield parsed
 
     def _is_older(self, change: Accepted[object], bases: Sequence[str]) -> bool:
@@ -263,11 +267,12 @@ class LedgerDocuments:
                 followed.why = "it waits for `keyquorum-custodian review`"
             # The coordinator could have this custodian skip the higher version, which the others keep.
             elif (higher := self._not_replaced_by(followed, decided)) is not None:
+                version = document_topic(name).read
                 raise RefusedError(
                     Reason.ROLLBACK,
                     "an earlier change has the same version, or a higher one",
-                    expected=f"a version above {higher.means}",
-                    actual=decided.means,
+                    expected=f"a version above {version(higher)}",
+                    actual=version(decided),
                     next_step="Ask the operators to sign a new version.",
                 )
             else:
@@ -333,7 +338,7 @@ class LedgerDocuments:
 
     def _show(self, followed: _Followed) -> None:
         """Keep the next change in a file while it is not accepted. The review runs in another process."""
-        upcoming = self._bulletins.upcoming(followed.kind)
+        upcoming = self._bulletins.known(followed.kind).upcoming
         digest = next((each.digest for each in upcoming if self._changes.index_of(each.digest) is not None), "")
         name = followed.kind.name
         # Only the decided one can come into force now. The coordinator could hide it behind one that is never decided.

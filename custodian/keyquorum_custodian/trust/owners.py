@@ -16,7 +16,6 @@ import base64
 import contextlib
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 
 from keyquorum_core.crypto.signing import PUBLIC_IDENTITY_SIZE, PublicIdentity
@@ -24,6 +23,7 @@ from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import parse_operators
+from keyquorum_custodian.decide.documents import Operators
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
@@ -32,14 +32,6 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["Operators", "Owners", "add_owner", "load_operators"]
 
 _MAX_OWNERS = 100_000
-
-
-@dataclass(frozen=True, slots=True)
-class Operators:
-    """The operators who may sign rosters and ceremony plans. A roster needs signatures of ``threshold`` of them."""
-
-    threshold: int
-    identities: Mapping[str, PublicIdentity]
 
 
 def load_operators(path: Path, what: str = "operators file") -> Operators:

@@ -77,7 +77,7 @@ async def test_only_a_living_epoch_of_other_custodians_needs_no_seeds(scene, gro
     refused(Reason.EPOCH, later.in_use, header(2, "job"))
     refused(Reason.EPOCH, later.in_use, header(1))  # the ledger does not have its certificate
     refused(Reason.EPOCH, later.in_use, header(4))
-    member = DataEpochs("is-1", node.epochs, node.restore_state, node.changes)
+    member = DataEpochs("is-1", node.epochs, node.restore_state, node.changes, node.sources)
     refused(Reason.EPOCH, member.in_use, header(2))
     async with connect(scene) as alice:
         await alice.data_remove("d")
@@ -97,7 +97,7 @@ async def test_an_agent_has_a_place_only_with_a_quorum_of_each_epoch(scene, grow
         try:
             await agent.fetch("alice/model")
             with monkeypatch.context() as patch:
-                patch.setattr("keyquorum_custodian.release.data_sets.open_parts", lambda *_: {})
+                patch.setattr("keyquorum_custodian.keys.seeds._open_parts", lambda *_: {})
                 with pytest.raises(RefusedError, match="are missing") as raised:
                     await agent.lease()
             assert "a quorum of the data's epoch" in raised.value.next_step

@@ -27,7 +27,7 @@ from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ceremonies.destroy import Destroying
-from keyquorum_custodian.ceremonies.make_checks import check_making
+from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.server.calls import description
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest

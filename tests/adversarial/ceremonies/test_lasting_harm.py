@@ -9,7 +9,7 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.ceremonies import make_checks
+from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.drills.faults import faults_of
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.keys.lasting_harm import by_one, c, cluster, finish

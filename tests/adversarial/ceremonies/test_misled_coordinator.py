@@ -13,8 +13,8 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.ceremonies import make_checks
 from keyquorum_custodian.ceremonies.steps import Steps
+from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_custodian.server.calls import description, services
 from keyquorum_protos.v1 import custodian_pb2 as pb

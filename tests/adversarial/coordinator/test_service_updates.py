@@ -65,7 +65,7 @@ async def test_no_update_follows_what_was_revoked_as_in_release_2(owners, folder
     service = await owners.service(owners.alice)
     revocation = GrantRevocation("demo", "alice", revocation_id(service[1])).sign(owners.alice.identity)
     for node in owners.committee.nodes.values():
-        node.gate.revoked_grants.add(revocation, int(time.time()))
+        node.revoked_grants.add(revocation, int(time.time()))
     await owners.enter()
     assert not owners.gate_serves(service)
     show_only(monkeypatch, service[1])
@@ -79,7 +79,7 @@ async def test_a_revocation_of_the_newest_version_as_in_release_2_brings_back_no
         newest = revocation_id(bytes.fromhex((await client.service_create(folder, **TERMS)).manifest_sha256))
         revocation = GrantRevocation("demo", "alice", newest).sign(owners.alice.identity)
         for node in owners.committee.nodes.values():
-            node.gate.revoked_grants.add(revocation, int(time.time()))
+            node.revoked_grants.add(revocation, int(time.time()))
         await owners.enter()
         await fails(Reason.MALFORMED, client.service_update(folder))
 

@@ -240,7 +240,7 @@ def test_a_restore_after_a_continuation_ends_no_grant_with_runs(scene, made):
     vouch(committee)
     later, backup = counted(), restoring.back_up(committee, ME) if made == "after it" else backup
     committee.clock.now += 600
-    runs = restore(scene, backup).gate.runs
+    runs = restore(scene, backup).reader.runs
     runs.require_left(later, "a" * 26, "2" * 64)
     refused(Reason.GRANT, runs.require_left, earlier, "a" * 26, "2" * 64)
 

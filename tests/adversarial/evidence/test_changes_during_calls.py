@@ -40,7 +40,7 @@ def test_keys_that_were_replaced_meanwhile_get_no_gift(five):
     def replace_keys():
         five.ledger.enter(five.roster_envelope)
         giver.witness.update(five.ledger.update(giver.witness.size))
-        assert giver.changes.later_rosters()
+        assert len(giver.sources.roster_views().all) > 1
 
     steps = giver.ceremonies.steps(during("_gift", replace_keys))
     refused(Reason.ROSTER, at_once, steps.give(repair.id, repair.request))

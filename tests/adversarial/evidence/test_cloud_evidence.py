@@ -12,8 +12,8 @@ from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
 from keyquorum_core.attestation.nvidia.sdk import write_list
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.offline.verdicts.nvidia import judge_nvidia_gpu
+from keyquorum_custodian.decide.release.policy import worker_facts
 from keyquorum_custodian.release.appraisal_codec import decode, encode
-from keyquorum_custodian.release.policy import worker_facts
 from tests.support import vendor
 from tests.support.machines import soft_tpm
 from tests.support.vendors import azure, clouds, genuine_clouds, nitro_vendor, nvidia, nvswitch

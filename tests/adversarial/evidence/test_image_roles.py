@@ -53,7 +53,7 @@ def gets_data(scene, request):
 
 def appraisal_of(scene, measurement):
     start(scene, measurement)
-    return scene.node.gate._appraisals.appraise(scene.evidence, measurement[:32], ["sev-snp"], int(scene.node.clock()))
+    return scene.node.appraisals.appraise(scene.evidence, measurement[:32], ["sev-snp"], int(scene.node.clock()))
 
 
 def quote(image, roles):

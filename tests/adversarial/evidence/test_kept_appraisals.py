@@ -14,6 +14,7 @@ from tests.support import vendor
 from tests.support.vendors import azure, clouds, composite, intel_vendor
 from tests.support.vendors.clouds import BINDING, NONCE
 from tests.support.vendors.collateral import NOW, Custodian, scene
+from tests.support.views import for_workers
 
 __all__ = ["scene"]
 OUT_OF_DATE = [intel_vendor.tcb_level("OutOfDate")]
@@ -22,17 +23,10 @@ on_azure = pytest.mark.parametrize(("kind", "chip"), [(azure.SNP, "sev-snp"), (a
 
 def appraiser(item, accepted, *waiting, collateral=None):
     """Returns a function that appraises the item at a time, with one cache and these reference values."""
-    documents = {
-        "reference-values": [vendor.read_reference(each) for each in (accepted, *waiting)],
-        "inventory": [vendor.read_inventory(composite.inventory_body())],
-    }
-    bulletins = Mock(
-        get=lambda kind: Mock(value=documents[kind.name][0]),
-        upcoming=lambda kind: [Mock(value=each, digest=each.digest) for each in documents[kind.name][1:]],
-        digest=str,
-    )
+    references = [vendor.read_reference(each) for each in (accepted, *waiting)]
+    sources = for_workers(references, vendor.read_inventory(composite.inventory_body()))
     windows, keystore = Mock(current_nonces=lambda: {NONCE.window: NONCE.nonce}), Mock(appraisal=lambda *_: None)
-    appraisals = Appraisals(bulletins, "ch-1", windows, keystore, Mock(), (), collateral)
+    appraisals = Appraisals(sources, "ch-1", windows, keystore, Mock(), (), collateral)
     shown = EvidenceDocument((NONCE,), BINDING.hpke_key, BINDING.signing_key, (item,)).to_bytes()
     return lambda now: appraisals.appraise(shown, hashlib.sha256(shown).digest(), [item.type], now)
 

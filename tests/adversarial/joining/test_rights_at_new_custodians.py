@@ -9,7 +9,6 @@ from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawa
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.service import revocation_id
-from keyquorum_custodian.release.rights import Rights
 from tests.support.ceremonies import refused
 from tests.support.restores.custodians import ME, reset_disk, restore
 from tests.support.rights.owners_changes import scene
@@ -64,7 +63,7 @@ def test_every_custodian_judges_alike_after_growth(scene, tmp_path, monkeypatch,
     vouch(c)
     assert serving(c) == set(c.ids)
     for node in c.nodes.values():
-        rights = Rights(node.changes, node.gate.revoked_grants)
+        rights = node.gate.checks.rights
         rights.require_grant(scene.header, Grant.peek(present), c.clock.now)
         rights.require_service(*running)
         refused(Reason.REVOKED, rights.require_service, *ended)

@@ -22,9 +22,8 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import NOTHING
+from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.ledger.store import LedgerStore
-from keyquorum_custodian.release.approvals import Approvers
-from keyquorum_custodian.release.delegates import Delegates
 from keyquorum_custodian.server.calls.collateral import CollateralService
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.trust.collateral import appointment_in
@@ -415,7 +414,7 @@ def test_a_kept_list_of_delegations_does_not_hide_the_removal_of_a_member(commit
 
     def require():
         node, signed = committee.nodes["ch-1"], SimpleNamespace(owner="team", owner_identity=team.public)
-        delegates = Delegates("ch-1", node.changes, node.control, node.bulletins, None)
+        delegates = node.gate.checks.delegates
         delegates.require(signed, Delegate(owner.name, owner.identity.public), NOTHING, now)
 
     committee.ledger.enter(first := owners_change(committee, team, value))
@@ -446,11 +445,11 @@ def test_a_kept_mark_of_a_replaced_approval_does_not_hide_its_refusal(committee)
         committee.ledger.enter(owners_change(committee, owner.identity, each))
         vouch(committee)
     leave_out_last_change(committee)
-    changes, job = committee.nodes["ch-1"].changes, SimpleNamespace(key="key-1", classification="internal")
-    approvers = Approvers(changes, lambda _: owner.identity.public, NOTHING, asker, asker.identity, "ab" * 32, now)
+    sources, job = committee.nodes["ch-1"].sources, SimpleNamespace(key="key-1", classification="internal")
+    approvers = Approvers(lambda _: owner.identity.public, NOTHING, asker, asker.identity, "ab" * 32, now)
     committee.ledger.enter(owners_change(committee, owner.identity, Approval(**about, refusal="a mistake")))
     vouch(committee)
-    assert not approvers.find(job, [owner.name])
+    assert not all(sources.views().each(lambda view: approvers.find(view, job, [owner.name])))
 
 
 @pytest.mark.quick
@@ -461,7 +460,7 @@ def test_a_later_custodian_does_not_trust_the_date_of_the_roster_that_named_the_
     def require_left(name, issued_at):
         identity = committee.owner.identity.public.fingerprint
         grant = Grant("ab" * 32, "alice", issued_at, issued_at + DAY, GRANT, runs=1, to_identity=identity)
-        committee.nodes[name].gate.runs.require_left(grant, "a" * 26, "2" * 64)
+        committee.nodes[name].reader.runs.require_left(grant, "a" * 26, "2" * 64)
 
     continue_log(committee, last(committee.ledger), committee.ledger.contents, late_by=7200)
     followed_at = committee.clock.now
@@ -496,7 +495,7 @@ def test_a_custodian_that_follows_first_does_not_count_runs_again(tmp_path):
     old.append(Run(grant_id=grant.id, job_id="a" * 26, recipient_sha256="1" * 64, time=now).to_bytes())
     vouch(committee)
     for node in behind.values():
-        node.gate.runs.require_decided(grant, "a" * 26, "1" * 64)
+        node.reader.runs.require_decided(grant, "a" * 26, "1" * 64)
     committee.close()
 
     committee.clock.now += 3600
@@ -513,8 +512,8 @@ def test_a_custodian_that_follows_first_does_not_count_runs_again(tmp_path):
     assert not vouch(committee)
     for _ in ("with its own word", "with a quorum's, after a restart"):
         for node in committee.nodes.values():
-            ceremonies.refused(Reason.GRANT, node.gate.runs.require_left, grant, "b" * 26, "2" * 64)
-            node.gate.runs.require_left(replace(grant, issued_at=now + 3600), "b" * 26, "2" * 64)
+            ceremonies.refused(Reason.GRANT, node.reader.runs.require_left, grant, "b" * 26, "2" * 64)
+            node.reader.runs.require_left(replace(grant, issued_at=now + 3600), "b" * 26, "2" * 64)
         enter_offers(committee, *committee.ids)
         vouch(committee)
         committee.clock.now += 3600
@@ -527,7 +526,7 @@ def test_a_custodian_offers_its_old_revocations_again_if_a_new_log_has_made_them
     owner, node = committee.owner, committee.nodes["ch-1"]
     withhold_decisions(committee)
     for grant in ("cd" * 16, GRANT):
-        node.gate.revoked_grants.add(GrantRevocation("demo", owner.name, grant).sign(owner.identity), 1)
+        node.revoked_grants.add(GrantRevocation("demo", owner.name, grant).sign(owner.identity), 1)
         enter_offers(committee, "ch-1")
         vouch(committee)
     contents = committee.ledger.contents
@@ -552,7 +551,7 @@ def test_a_later_custodian_notices_a_continuation_from_before_the_upgrade(tmp_pa
     let_ledger_decide(committee)
     next_roster(committee, add=("se-1", "SE"))
     vouch(committee)
-    ceremonies.refused(Reason.GRANT, committee.nodes["se-1"].gate.runs.require_left, grant, "a" * 26, "2" * 64)
+    ceremonies.refused(Reason.GRANT, committee.nodes["se-1"].reader.runs.require_left, grant, "a" * 26, "2" * 64)
     committee.close()
 
 

@@ -142,7 +142,7 @@ def test_documents_of_a_pilot_with_the_same_name_and_operators_are_refused(clust
     ceremonies.refused(Reason.BULLETIN, bulletins.accept, pilots)
     cluster.review.file(kind).write_bytes(pilots)
     cluster.enter(pilots)
-    ceremonies.refused(Reason.BULLETIN, bulletins.accept, pilots, Source.TESTIMONY)
+    ceremonies.refused(Reason.BULLETIN, bulletins.accept, pilots, Source.LEDGER)
     cluster.restart()
     assert cluster.node.bulletins.digest(kind) == before != ""
 
@@ -155,7 +155,7 @@ def test_only_the_custodians_own_operator_installs_a_document_without_an_id_and_
     assert not any("no cluster id" in each for each in bulletins.warnings())
     assert bulletins.accept(first).digest == peek_bulletin(first).digest
     assert any("inventory names no cluster id" in each for each in bulletins.warnings())
-    ceremonies.refused(Reason.BULLETIN, bulletins.accept, second, Source.TESTIMONY)
+    ceremonies.refused(Reason.BULLETIN, bulletins.accept, second, Source.LEDGER)
 
 
 @pytest.mark.parametrize("kind", ["reference-values", "revocations"])
@@ -163,7 +163,7 @@ def test_testimony_brings_no_document_without_an_id(cluster, kind):
     """It could be from a pilot cluster of release 0.2."""
     body = reference_json() if kind == "reference-values" else cluster.body_revoking(lifted=["a" * 64])
     pilots = cluster.signed(bulletin(kind, body, 7))
-    ceremonies.refused(Reason.BULLETIN, cluster.node.bulletins.accept, pilots, Source.TESTIMONY)
+    ceremonies.refused(Reason.BULLETIN, cluster.node.bulletins.accept, pilots, Source.LEDGER)
 
 
 def test_the_custodians_own_operator_installs_a_later_version_without_the_ledger(cluster):
@@ -219,7 +219,7 @@ def test_a_void_change_that_comes_with_testimony_lifts_no_revocation(cluster, re
     cluster.enter(cluster.change("revocations", cluster.body_revoking("a" * 64, owner), after=first))
     void = cluster.change("revocations", cluster.body_revoking("a" * 64, lifted=[owner]), after=first)
     cluster.enter(void)
-    cluster.node.bulletins.accept(void, Source.TESTIMONY)
+    cluster.node.bulletins.accept(void, Source.LEDGER)
     if restart:
         cluster.restart()
         cluster.decide()
@@ -232,7 +232,7 @@ def test_a_void_change_that_comes_with_testimony_brings_back_no_machine(cluster)
     cluster.enter(first := cluster.change("inventory", inventory_json()))
     assert cluster.ask(worker=True) is None
     cluster.enter(cluster.change("inventory", without, after=first))
-    cluster.node.bulletins.accept(cluster.change("inventory", inventory_json(), after=first), Source.TESTIMONY)
+    cluster.node.bulletins.accept(cluster.change("inventory", inventory_json(), after=first), Source.LEDGER)
     assert cluster.ask(worker=True) is not None
 
 

@@ -11,7 +11,7 @@ from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
-from keyquorum_custodian.ceremonies.make_checks import check_making
+from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.server.calls import description
 from keyquorum_custodian.trust.data_notices import dependents
@@ -211,7 +211,7 @@ def test_consents_from_before_a_notice_erase_nothing_if_the_notices_change_place
     withhold_decisions(due)
     enter(due, release := notice(due, DEREGISTER))
     with monkeypatch.context() as patch:  # their keys stand in for lost custodians, which saw the release decided
-        patch.setattr("keyquorum_custodian.ceremonies.destroy.Destroying._check_unneeded", lambda *_: None)
+        patch.setattr("keyquorum_custodian.decide.ceremonies.destroying._check_unneeded", lambda *_: None)
         erasure = merge(list(by_policy(due).propose().consents.values()))
     enter(due, registration := notice(due))
     *changes, first, second = due.ledger.contents

@@ -16,7 +16,8 @@ import pytest
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_custodian.ledger.witness import NOWHERE, CheckpointUpdate, Inclusion
+from keyquorum_custodian.decide.release.request import NOWHERE, Inclusion
+from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.custodian import Committee, build_committee

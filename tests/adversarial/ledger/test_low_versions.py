@@ -44,7 +44,7 @@ def test_a_backdated_removal_restricts_beside_a_file_with_a_much_higher_version(
     installed = replace(installed, body={**first.body, "owner bob": scene.request("bob").digest})
     with scene.custodian("ch-1") as node:
         node.bulletins.accept(sign_bulletin(installed, signers))
-        assert not node.bulletins.upcoming(node.bulletins.kind_of(MEMBERS))
+        assert not node.bulletins.known(node.bulletins.kind_of(MEMBERS)).upcoming
     scene.enter(sign_bulletin(after(first, 2, "owner mallory"), signers))
     assert owners_at(scene) == ["alice"]
 

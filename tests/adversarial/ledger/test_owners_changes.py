@@ -288,4 +288,4 @@ def test_the_list_of_a_replaced_custodian_does_not_count_for_its_successor(scene
     assert COVERED not in judge_list(content, later).marks
     node = committee.nodes[scene.second]
     enter(committee, *offers(node))
-    assert node.gate.revoked_grants.offers(node.changes, scene.second, Identity.generate(), gate.START)
+    assert node.revoked_grants.offers(node.changes, scene.second, Identity.generate(), gate.START)

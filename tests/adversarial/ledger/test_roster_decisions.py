@@ -313,13 +313,13 @@ def test_a_custodian_that_joins_after_a_continuation_does_not_count_runs_from_ze
         let_ledger_decide(committee)
         now, identity = committee.clock.now, committee.owner.identity.public.fingerprint
         grant = Grant("ab" * 32, "alice", now, now + 86400, "cd" * 16, runs=1, to_identity=identity)
-        committee.nodes["ch-1"].gate.runs.require_left(grant, "a" * 26, "2" * 64)
+        committee.nodes["ch-1"].reader.runs.require_left(grant, "a" * 26, "2" * 64)
         committee.clock.now += 7200
         continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
         vouch(committee)
         next_roster(committee, add=("se-1", "SE"))
         vouch(committee)
         with pytest.raises(KeyquorumError, match="older than this ledger"):
-            committee.nodes["se-1"].gate.runs.require_left(grant, "a" * 26, "2" * 64)
+            committee.nodes["se-1"].reader.runs.require_left(grant, "a" * 26, "2" * 64)
     finally:
         committee.close()

@@ -36,7 +36,7 @@ def test_many_lifts_need_memory_for_each_entry_only_once(cluster):
         for body in (revoking, cluster.body_revoking(*standing, lifted=lifted)):
             cluster.enter(change := cluster.change("revocations", body, after=change), decided=False)
     assert len(cluster.node.withdrawn.current().revoked) == 60
-    held = [each.value for each in cluster.node.bulletins.upcoming(REVOCATIONS)]
+    held = [each.value for each in cluster.node.bulletins.known(REVOCATIONS).upcoming]
     assert sum(len(each.revoked) + len(each.lifted) for each in held) <= 2 * 60
     cluster.decide()
     assert len(cluster.node.withdrawn.current().revoked) == 50

@@ -81,7 +81,7 @@ def test_only_lists_that_revoke_more_stay_in_memory(cluster):
     change = None
     for body in [cluster.body_revoking(OLD, "1" * 64), cluster.body_revoking(OLD, lifted=["1" * 64])] * 10:
         cluster.enter(change := cluster.change("revocations", body, after=change), decided=False)
-    upcoming = cluster.node.bulletins.upcoming(REVOCATIONS)
+    upcoming = cluster.node.bulletins.known(REVOCATIONS).upcoming
     assert upcoming[0].digest == name_of(change).digest
     assert len(upcoming) <= 2
 

@@ -61,7 +61,7 @@ def test_a_returned_custodian_serves_no_replaced_policy(cluster, strict):
     stated = changes.ask(cluster.committee, [Topic("policy")], [digest])
     assert stated.confirmation_as_newest(digest).outcome is Outcome.IN_FORCE
     assert cluster.ask("medical") is Reason.POLICY
-    refused(Reason.POLICY, cluster.node.gate.require_ready)
+    refused(Reason.POLICY, cluster.node.gate.dry_run().require_ready)
     cluster.enter(cluster.policy(custodians=ALL, after=strict), decided=False)
     assert cluster.ask("medical") is Reason.POLICY
     cluster.decide()

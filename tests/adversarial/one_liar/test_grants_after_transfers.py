@@ -16,7 +16,7 @@ from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
-from keyquorum_custodian.release.data_sets import Data
+from keyquorum_custodian.decide.permits import Data
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from tests.support.ceremonies import refused
@@ -50,9 +50,9 @@ def test_a_service_does_not_keep_a_grant_to_its_retired_identity(local, how):
     if how.endswith("revoked"):
         enter(local.committee, local.revocation(alice))
     # The status tells the data's owner that this grant does not work.
-    refused(Reason.GRANT, gate.require_asker, "alice", grant.to_identity, "key-1", 1)
+    refused(Reason.GRANT, gate.dry_run().require_asker, "alice", grant.to_identity, "key-1", 1)
     assert local.outcome(service.request()) is Reason.GRANT
-    refused(Reason.GRANT, gate.require_data, Data(b"", ((local.header, grant),)), alice.identity.public)
+    refused(Reason.GRANT, gate.dry_run().require_data, Data(b"", ((local.header, grant),)), alice.identity.public)
 
 
 def test_a_grant_between_an_heirs_names_cannot_be_left_out(local):

@@ -63,7 +63,7 @@ def test_an_heir_does_not_approve_its_inherited_service(local):
     rule = '@id("two") forbid(principal, action == Action::"release", resource)'
     rule += ' unless { context.approvals.by.containsAny(["bob", "carol"]) };'
     engine = policies.engine(policies.ALLOW_ALL + SERVICES + rule)
-    local.node.gate._policy._documents.engine = lambda: engine
+    local.node.policy._documents.engine = lambda: engine
     scope = Asker("alice", "", committee.owner.identity.public).for_period("key-1", "internal")
     about = {"request": scope, "scope": scope, "reason": "audit", "not_after": START + 999}
     for each in (local.bob, carol):

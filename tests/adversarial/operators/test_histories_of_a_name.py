@@ -72,7 +72,7 @@ class Histories(RuleBasedStateMachine):
         self.scene.lists()
         self.scene.deliver()
 
-    @precondition(lambda self: self.scene.node.control.acting_for("dora") == "dora")
+    @precondition(lambda self: self.scene.node.control.acting_for("dora") == {"dora"})
     @rule(who=PERSON, hidden=HIDDEN)
     def admins_add(self, who, hidden):
         self.scene.remove("dora")
@@ -123,7 +123,7 @@ class Histories(RuleBasedStateMachine):
             with suppress(KeyquorumError):
                 served.append((node, node.control.identity("dora").fingerprint))
         for node, user in served:
-            is_by_hand = node.control.acting_for("dora") == "dora" and not node.owners.request_of("dora")
+            is_by_hand = node.control.acting_for("dora") == {"dora"} and not node.owners.request_of("dora")
             for key_id, earlier in self.users.items():
                 gets, ordered = releases(node, key_id), self.passes_on(earlier, user)
                 is_entitled = ordered is False or (ordered and key_id == "key-2")
@@ -137,7 +137,7 @@ class Histories(RuleBasedStateMachine):
 
 def releases(node, key_id):
     try:
-        node.gate._name_keys.require("dora", node.epochs.active(key_id, 1))
+        node.gate.checks.require_holder("dora", node.epochs.active(key_id, 1))
     except KeyquorumError as error:
         if error.reason is not Reason.POLICY:
             raise

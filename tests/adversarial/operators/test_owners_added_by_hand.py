@@ -177,7 +177,7 @@ def test_no_transfer_is_counted_while_another_identity_may_be_listed(scene):
 def test_owner_add_lets_a_custodian_without_the_request_count_a_transfer(scene):
     scene.joins(fresh(scene))
     scene.transfer(by_hand(scene), name="dora")
-    assert scene.node.control.acting_for("dora") == "bob"
+    assert scene.node.control.acting_for("dora") == {"bob"}
 
 
 @pytest.mark.sampled(1)

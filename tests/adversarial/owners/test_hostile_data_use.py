@@ -22,8 +22,8 @@ from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.protocol import Leaf, LeaseTerms
 from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.keystore.restore_state import Mark
-from keyquorum_custodian.release.data_sets import DataSets
 from keyquorum_gpu_worker.attempt.data import JobData
 from tests.support import policies
 from tests.support.ceremonies import Destroy, Make, refused
@@ -41,11 +41,12 @@ def scene(tmp_path_factory):
 @pytest.mark.slow
 @pytest.mark.parametrize("liar", [name for name, _ in FIVE])
 def test_a_lying_custodian_is_blamed_and_the_others_open_the_data(scene, liar, monkeypatch):
-    class WrongPart(DataSets):
-        def open(self, data, computed):
-            return super().open(data, computed)[:-32] + bytes(32)
+    def parts(data, data_epochs, computed):
+        found = honest_parts(data, data_epochs, computed)
+        return found[:-32] + bytes(32) if data_epochs._me == liar else found
 
-    monkeypatch.setattr(scene.committee.nodes[liar].gate._data_sets, "__class__", WrongPart)
+    honest_parts = seeds._parts
+    monkeypatch.setattr(seeds, "_parts", parts)
     honest = [name for name in scene.committee.ids if name != liar]
     assert scene.answers(scene.request(), [liar]).blamed == (liar,)
     assert scene.answers(scene.request(), [liar, *honest[:2]]).failure().reason is Reason.BLAME
@@ -167,7 +168,7 @@ def test_a_grant_pins_everything_that_changes_the_code(scene):
 def test_only_the_owner_revokes_and_a_cached_request_is_then_refused(scene):
     request = scene.request()
     revocation = GrantRevocation("demo", "hospital", Grant.peek(request.data[0].grant).id)
-    revoke, alice = scene.node.gate.revoked_grants.add, scene.committee.owner.identity
+    revoke, alice = scene.node.revoked_grants.add, scene.committee.owner.identity
     refused(Reason.SIGNATURE, revoke, revocation.sign(alice), gate.START)
     revoke(replace(revocation, owner="alice").sign(alice), gate.START)
     assert scene.node.gate.release(request)

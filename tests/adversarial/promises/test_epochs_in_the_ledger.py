@@ -21,7 +21,7 @@ from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
 from keyquorum_core.legacy.signed_notices import sign_notice
-from keyquorum_custodian.keys.sealing_keys import end_date
+from keyquorum_custodian.decide.release.new_data import end_date
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support.ceremonies import Destroy, Make, Rebuild, derived, refused
 from tests.support.custodian import new_roster

@@ -15,7 +15,8 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, START_GRACE, FirstLeaf
+from keyquorum_custodian.decide.release.job_starts import START_GRACE
+from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, FirstLeaf
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.keys.retired_epochs import DAY, Job, pass_time, served, stop
 from tests.support.scenes.promises import open_committee

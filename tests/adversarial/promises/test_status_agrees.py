@@ -242,7 +242,7 @@ def test_an_owner_over_its_quota_is_refused_until_the_hour_has_passed(world):
     assert world.status()[data.subject.id].works
     for node in world.nodes.values():
         for _ in range(1000):
-            node.gate._quota.count("hospital", world.clock.now)
+            node.gate.checks.own.quota.count("hospital", world.clock.now)
     assert "QUOTA" in world.status()[data.subject.id].cause
     world.wait(world.clock.now + 3600)
     assert world.status()[data.subject.id].works

@@ -8,19 +8,19 @@ from pathlib import Path
 import keyquorum_coordinator.cli
 import keyquorum_custodian.cli
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_custodian.release import gate
+from keyquorum_custodian.keys import seeds
 
 LIAR, SLOW, DELAY = "ch-1", "is-1", 2.0
 
 
 def run_liar(folder):
     """Its last contribution is random. Only the slow custodian has that seed too."""
-    real = gate.encode_contributions  # the gate uses it only for the attempt's key
+    real = seeds.encode_contributions  # it is used only for the attempt's key
 
     def encode(values):
         return real({**values, max(values): os.urandom(32)} if Path(folder, "lie").exists() else values)
 
-    gate.encode_contributions = encode
+    seeds.encode_contributions = encode
     keyquorum_custodian.cli.main()
 
 

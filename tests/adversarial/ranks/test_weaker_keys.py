@@ -12,7 +12,7 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.release.protocol import Leaf, encode_share, open_share, share_info, sign_answer
-from keyquorum_custodian.keys.from_token import contributions
+from keyquorum_custodian.keys.seeds import _contributions as contributions
 from tests.support.ceremonies import Make
 from tests.support.data_sets import FIVE, SECRET, Scene, sealing_key_of
 from tests.support.jobs import meeting as meetings

@@ -22,7 +22,7 @@ from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import encode_contributions
 from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
-from keyquorum_custodian.keys.from_token import contributions
+from keyquorum_custodian.keys.seeds import _contributions as contributions
 from keyquorum_gpu_worker.coordinator.documents import open_documents
 from keyquorum_gpu_worker.jail.scratch import choose_base
 from keyquorum_gpu_worker.worker import Worker

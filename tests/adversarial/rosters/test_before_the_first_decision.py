@@ -56,7 +56,7 @@ def keeping_after_loss(c, content):
     continue_log(c, last(c.ledger), [index for index, each in c.ledger.contents.items() if each != content])
     assert not vouch(c)
     assert serving(c) == set(c.ids)
-    return {name for name, node in c.nodes.items() if node.bulletins.upcoming(REVOCATIONS)}
+    return {name for name, node in c.nodes.items() if node.bulletins.known(REVOCATIONS).upcoming}
 
 
 @pytest.mark.sampled(1)
@@ -109,7 +109,7 @@ def test_replaced_operators_cannot_forge_the_first_roster_with_its_keys(cluster,
     forged = replace(c.roster, version=first.version + 1, previous=first.digest, operators=first.operators)
     real = show_false_log(c, before, [sign_roster(forged, [old.identity]), false], "jp-1")
     assert c.nodes["jp-1"].changes.roster == forged
-    assert not continue_real_log(c, real, monkeypatch, "jp-1").bulletins.upcoming(REVOCATIONS)
+    assert not continue_real_log(c, real, monkeypatch, "jp-1").bulletins.known(REVOCATIONS).upcoming
 
 
 def test_a_repair_retires_no_epoch_by_a_refused_log(committee, monkeypatch):

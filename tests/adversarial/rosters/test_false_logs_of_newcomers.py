@@ -59,7 +59,7 @@ def test_a_new_custodian_keeps_only_the_revocations_of_present_operators(cluster
     if signer == "present":
         contents = [*contents[1:], cluster.change("revocations", body)]
     node = continue_real_log(c, show_false_log(c, before, contents, "jp-1"), monkeypatch, "jp-1")
-    assert bool(node.bulletins.upcoming(REVOCATIONS)) is (signer == "present")
+    assert bool(node.bulletins.known(REVOCATIONS).upcoming) is (signer == "present")
 
 
 @pytest.mark.quick

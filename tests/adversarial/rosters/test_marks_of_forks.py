@@ -38,7 +38,7 @@ def test_a_custodian_does_not_repeat_a_transfer_that_replaced_keys_have_ended(wi
     bring_back(c, disk)
     node = c.nodes["ch-1"]
     assert node.changes.has(retired(removed.public.fingerprint))
-    refused(Reason.LEDGER_UNWITNESSED, node.control.require_credible, transfer)
+    refused(Reason.LEDGER_UNWITNESSED, node.vouching.require_credible, transfer)
 
 
 class Stating:

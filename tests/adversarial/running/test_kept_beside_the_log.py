@@ -118,7 +118,11 @@ def test_a_kept_transfer_passes_on_no_data_and_no_keys(scene):
     scene.continues(*before)
     control, heir = scene.node.control, scene.bob.identity.public
     refused(Reason.LEDGER_UNWITNESSED, control.steps_between, giver.fingerprint, heir.fingerprint)
-    refused(Reason.LEDGER_UNWITNESSED, control.require_owner, "hospital", giver, scene.node.withdrawn.current())
+    refused(
+        Reason.LEDGER_UNWITNESSED,
+        control.require,
+        lambda names: names.require_owner("hospital", giver, scene.node.withdrawn.current()),
+    )
     assert scene.asks(scene.heir, scene.header) is Reason.LEDGER_UNWITNESSED
 
 
@@ -130,7 +134,7 @@ def test_a_removed_heir_has_left_although_a_kept_transfer_names_a_further_one(sc
     scene.transfer(dora, name="dora")
     scene.continues(*before)
     scene.lists()
-    assert scene.node.control.acting_for("hospital") == "bob"
+    assert "bob" in scene.node.control.acting_for("hospital")
     leaf = scene.committee.ledger.size
     assert scene.node.data_notices._members.had_left("hospital", dora.identity.public, leaf, is_confirmed=False)
 

@@ -15,7 +15,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.legacy.epoch_lists import HELD, old_epoch, old_key
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_custodian.ceremonies.make_checks import check_making
+from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.offload import at_once
 from tests.support import ceremonies
 from tests.support.ceremonies import Make, certificate_of, refused
@@ -152,10 +152,10 @@ def test_a_kept_transfer_leads_to_no_heir(scene):
     both = giver.fingerprint, scene.bob.identity.public.fingerprint
     scene.miss_decisions()
     scene.transfer()
-    assert scene.node.control.leads_to(*both)
+    assert all(scene.node.control._each(lambda names: names.leads_to(*both)))
     scene.continues(*before)
     assert scene.node.control.is_retired(giver)
-    assert not scene.node.control.leads_to(*both)
+    assert not all(scene.node.control._each(lambda names: names.leads_to(*both)))
 
 
 def test_the_client_ends_the_givers_kept_limit_only_with_a_decided_one(c, earlier):

@@ -14,15 +14,17 @@ from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.errors import RefusedError, StateError
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.release.services import require_in_force
-from keyquorum_custodian.release.slots import check_slots
-from keyquorum_custodian.trust.members import require_no_listed_third
+from keyquorum_core.revocations import NOTHING
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.vouching import Vouching
+from keyquorum_custodian.decide.release.slots import check_slots
+from keyquorum_custodian.decide.views import Sources
 from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c, decide_beside_a_fork, push
 from tests.support.logs.kept_transfers import earlier, limit, recover, rejoin, session_of
 from tests.support.logs.revocations import FIRST, SECOND
 from tests.support.scenes.changes import owners_change
 from tests.support.scenes.transitions import DAY, vouch
+from tests.support.views import Documents
 
 __all__ = ["c", "earlier"]
 pytestmark = pytest.mark.slow
@@ -48,7 +50,7 @@ def test_a_forks_transfer_hides_no_inherited_limit(c, earlier):
     for node in (c.nodes[HONEST], c.nodes[CUT_OFF]):
         request.owner_identity = node.control.identity("alice")
         with pytest.raises(RefusedError, match="no longer allows epoch 1"):
-            check_slots(request, 2, node.changes, node.control, with_data=False)
+            node.control.require(lambda names: check_slots(names, request, 2, with_data=False))
 
 
 @pytest.mark.quick
@@ -62,9 +64,9 @@ def test_a_forks_transfer_brings_back_no_revoked_service(c, earlier):
     service = SimpleNamespace(name="model", listed=True)
     manifest = SimpleNamespace(owner="alice", owner_identity=first.public, issued_at=now, service=service)
     for node in (c.nodes[HONEST], c.nodes[CUT_OFF]):
-        node.control.require_signature("alice", first.public, node.withdrawn.current())
+        node.control.require(lambda names: names.require_signature("alice", first.public, NOTHING))
         with pytest.raises(RefusedError, match="revoked"):
-            require_in_force(manifest, subject, Rights(node.changes, node.gate.revoked_grants), node.control)
+            node.gate.checks.rights.require_service(manifest, subject)
 
 
 def test_a_forks_transfer_lets_no_operators_take_a_present_owners_name(c, earlier):
@@ -78,7 +80,7 @@ def test_a_forks_transfer_lets_no_operators_take_a_present_owners_name(c, earlie
     theft = Transfer("alice", earlier[1].identity.public, "alice", "d" * 64, by_operators=True)
     for node in (c.nodes[HONEST], c.nodes[CUT_OFF]):
         with pytest.raises(RefusedError, match="alice has another identity"):
-            node.control.require_credible(theft)
+            node.vouching.require_credible(theft)
 
 
 @pytest.mark.sampled(1)
@@ -112,8 +114,9 @@ def test_a_forks_list_of_members_hides_no_listed_owner(c):
         return sign_bulletin(change, [c.operator.identity])
 
     decide_beside_a_fork(c, members(SECOND), members(FIRST))
-    giver, no_lists = c.owner.identity.public, SimpleNamespace(last=lambda _: None, upcoming=lambda _: ())
+    giver, node = c.owner.identity.public, c.nodes[CUT_OFF]
+    no_lists = Control(node.owners, Sources(node.changes, Documents({}), node.roster))
     identities = SimpleNamespace(is_known=bool, of={FIRST: giver.fingerprint, SECOND: "c" * 64}.get)
     transfer = Transfer("alice", giver, "bob", "d" * 64)
     with pytest.raises(RefusedError, match="the last listed alice"):
-        require_no_listed_third(no_lists, c.nodes[CUT_OFF].changes, None, identities, transfer)
+        Vouching(no_lists, identities, None).require_no_listed_third(transfer)

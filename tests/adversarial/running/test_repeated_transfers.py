@@ -11,7 +11,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_custodian.release.slots import check_slots
+from keyquorum_custodian.decide.release.slots import check_slots
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c
 from tests.support.logs.kept_transfers import earlier, limit, recover, rejoin
@@ -96,9 +96,9 @@ def test_only_a_decided_limit_of_the_heir_ends_the_givers_kept_one(c, earlier):
     request = SimpleNamespace(owner="alice", key_id="key-1", name="notes", epoch=1, slot_count=1)
     request.owner_identity = node.control.identity("alice")
     with pytest.raises(RefusedError, match="no longer allows epoch 1"):
-        check_slots(request, 2, node.changes, node.control, with_data=False)
+        node.control.require(lambda names: check_slots(names, request, 2, with_data=False))
     c.ledger.enter(lower)
     vouch(c, [CUT_OFF])
     assert node.changes.decided(CipherValue.of(lower).topic) is None
     with pytest.raises(RefusedError, match="no longer allows epoch 1"):
-        check_slots(request, 2, node.changes, node.control, with_data=False)
+        node.control.require(lambda names: check_slots(names, request, 2, with_data=False))

@@ -171,7 +171,7 @@ def test_a_revoked_policy_stops_a_custodian_that_has_not_reviewed_it(cluster):
     body["revoked"].append(Revocation("policy", peek_bulletin(lax).digest, "too lax", 1).as_json())
     cluster.enter(cluster.change("revocations", body))
     assert cluster.ask() is Reason.REVOKED
-    refused(Reason.REVOKED, cluster.node.gate.require_ready)
+    refused(Reason.REVOKED, cluster.node.gate.dry_run().require_ready)
     cluster.enter(cluster.policy("medical", after=lax))
     assert cluster.ask() is None
 
@@ -269,7 +269,7 @@ def test_an_earlier_roster_does_not_outlast_the_decided_one(cluster, reason):
         body["revoked"].append(Revocation("roster", short.digest, "stolen keys", 1).as_json())
         cluster.enter(cluster.change("revocations", body))
     assert cluster.ask() is reason
-    refused(reason, cluster.node.gate.require_ready)
+    refused(reason, cluster.node.gate.dry_run().require_ready)
     cluster.enter(sign_roster(replace(successor_of(short), expires_at=end + 9 * DAY), signers), decided=False)
     assert cluster.ask() is reason
     cluster.decide()

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from keyquorum_custodian.release.job_starts import START_GRACE
+from keyquorum_custodian.decide.release.job_starts import START_GRACE
 from tests.support.ceremonies import Make
 from tests.support.keys.epochs import five
 from tests.support.keys.retired_epochs import DAY, Job, served, stop

@@ -57,11 +57,11 @@ def test_a_padded_change_can_be_reviewed(cluster):
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize("source", [Source.LEDGER, Source.TESTIMONY])
-def test_the_successor_of_a_padded_change_can_be_reviewed(cluster, source):
+@pytest.mark.parametrize("after_restore", [False, True])
+def test_the_successor_of_a_padded_change_can_be_reviewed(cluster, after_restore):
     first = cluster.policy("medical")
-    if source is Source.TESTIMONY:
-        cluster.node.bulletins.accept(padded(first), source)
+    if after_restore:
+        cluster.node.bulletins.accept(padded(first), Source.LEDGER)
     cluster.enter(padded(first))
     cluster.review.choose("review")
     cluster.enter(cluster.policy(after=first))

@@ -29,8 +29,11 @@ from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ceremonies.make import Making
-from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.ceremonies.rebuild import Rebuilding
+from keyquorum_custodian.decide.ceremonies.destroying import check_destroying
+from keyquorum_custodian.decide.ceremonies.making import check_making
+from keyquorum_custodian.decide.ceremonies.rebuilding import check_rebuilding
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keys.verified import Facts
@@ -153,7 +156,7 @@ class Custodians:
     def repair(self, disk: Disk, epoch: Epoch) -> Disk | None:
         def step(node) -> None:
             plan, rebuilding = self._plan(node, epoch, Kind.REPAIR, target=self._me), Rebuilding(node.seat)
-            at_once(rebuilding.check(plan, epoch.envelope))
+            at_once(check_rebuilding(node.seat, plan, epoch.envelope))
             row = _row(plan, State.PROPOSED)
             at_once(rebuilding._enter(row, epoch.certificate, epoch.envelope, self._seeds, (), b"", b""))
 
@@ -164,7 +167,7 @@ class Custodians:
         node = self._reader(disk)
         plan = self._plan(node, epoch, Kind.DESTROY)
         try:
-            Destroying(node.seat).check(plan)
+            check_destroying(node.seat, plan)
         except KeyquorumError:
             return None
         return sign_bulletin(erasure_of(plan, node.changes), self._cluster.identities.values()) if disk.log else b""
@@ -239,9 +242,25 @@ class Custodians:
                 epochs.add(HeldEpoch(Facts.of(epoch.certificate, self._seeds), {}, row.retired_at), NOW)
         restore_state = SimpleNamespace(restored=False, mark=None, withheld={}, require_proved=_passes)
         identity, clock = cluster.identities[self._me], lambda: NOW
-        parts = store, epochs, self._certificates, clock, None, restore_state, changes, _passes, _passes, _passes
+        seat = CeremonySeat(
+            me=self._me,
+            identity=identity,
+            roster=roster,
+            roster_digest=roster.digest,
+            quorum=cluster.quorum,
+            sources=Sources(changes, None, roster),
+            changes=changes,
+            keystore=store,
+            epochs=epochs,
+            certificates=self._certificates,
+            clock=clock,
+            canary=None,
+            restore_state=restore_state,
+            needing=lambda *_: (),
+            **dict.fromkeys(("require_current", "require_roster", "require_policy"), _passes),
+        )
         return SimpleNamespace(
-            seat=CeremonySeat(self._me, identity, roster, roster.digest, cluster.quorum, *parts),
+            seat=seat,
             keystore=store,
             changes=changes,
             epochs=epochs,

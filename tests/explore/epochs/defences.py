@@ -13,9 +13,9 @@ from keyquorum.cluster import held_epochs, keys
 from keyquorum.cluster.held_epochs import HeldEpochs
 from keyquorum_core.changes import agreement, epochs
 from keyquorum_core.legacy import epoch_lists
-from keyquorum_custodian.ceremonies import make_checks
 from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ceremonies.make import Making
+from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.server.calls import description
 from tests.explore.epochs.client import Memory
@@ -80,8 +80,8 @@ DEFENCES = {
     "the import names the newest": Defence(keys._as_stated, "imported == claimed.held", "True", _OLD_ROTATED),
     "a quorum agrees on the import": Defence(
         keys.imported_newest,
-        "statements.newest(old_key(key_id)).means",
-        "min(each.topic(old_key(key_id).tag).newest_means for each in statements.current.values())",
+        "read(statements.newest(old_key(key_id)))",
+        "parse(min(each.topic(old_key(key_id).tag).newest_means for each in statements.current.values()))",
         _OLD_ROTATED,
     ),
     "no new work before the import": Defence(keys._as_stated, "else UNCONFIRMED", "else 'active'", "create upgrade"),
@@ -117,7 +117,7 @@ DEFENCES = {
     ),
     "or the imported epoch": Defence(
         epochs.judge_certificate,
-        "_require_follows(plan, int(number), digest)",
+        "_require_follows(plan, imported.epoch, imported.certificate)",
         "pass",
         f"{_OLD_ROTATED} reset rotate",
     ),
@@ -148,7 +148,7 @@ DEFENCES = {
         make_checks._check_follows, "before.digest != plan.certificate", "False", "create rotate rotate"
     ),
     "a lost epoch can be replaced": Defence(
-        make_checks._replaces_imported, "not imports or not plan.certificate:", "True:", f"{_OLD_ROTATED} reset"
+        make_checks._replaces_imported, "return ", "return False and ", f"{_OLD_ROTATED} reset"
     ),
     "an epoch waits for the decision": Defence(Making.activate, "seat.require_decided(found)", "pass", _NEW),
     "a certificate retires earlier epochs": Defence(Following._retire, "if any(", "if False and any(", _ROTATED),
@@ -160,7 +160,9 @@ DEFENCES = {
     "it states imported certificates": Defence(
         OlderEpochs.stated, "self._changes.has(old_epoch(name))", "False", _NEWCOMER
     ),
-    "it states imported seeds": Defence(OlderEpochs.has_seeds, "each.means.endswith(HELD)", "False", _NEWCOMER),
+    "it states imported seeds": Defence(
+        OlderEpochs.has_seeds, "old_epoch(name).read(each).is_held", "False", _NEWCOMER
+    ),
     "also after its own erasure": Defence(
         OlderEpochs.has_seeds,
         " and row.state != DESTROYED:\n        return True",

@@ -16,6 +16,7 @@ from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
@@ -104,7 +105,10 @@ class Custodian:
             **trust,
         )
         self.documents = ledger_documents.LedgerDocuments(_CONFIG, self.changes, self.bulletins, ())
-        self.withdrawn = Withdrawn(self.bulletins, SimpleNamespace(end=lambda *_: None), self.disk, lambda: None)
+        self.sources = Sources(self.changes, self.bulletins, FIRST)
+        self.withdrawn = Withdrawn(
+            self.sources, self.bulletins, SimpleNamespace(end=lambda *_: None), self.disk, lambda: None
+        )
 
     def read(self, *contents: bytes) -> None:
         for content in contents:

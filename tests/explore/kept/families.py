@@ -11,7 +11,7 @@ from typing import NamedTuple
 from keyquorum_core.ceremony.plan import NO_EPOCH, OrderedBy
 from keyquorum_core.changes import handover, owners, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, Asker
-from keyquorum_core.changes.cancellations import Cancellation, ceremony_topic, require_not_cancelled
+from keyquorum_core.changes.cancellations import Cancellation, require_not_cancelled
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.epochs import ERASURE, Erasure, key_topic
@@ -21,17 +21,18 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.encoding.members import write_members
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
+from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.legacy import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import NOTHING
-from keyquorum_custodian.ceremonies.context import CeremonySeat
-from keyquorum_custodian.release.approvals import Approvers
-from keyquorum_custodian.release.delegates import Delegates
-from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.release.slots import check_slots
-from keyquorum_custodian.trust.control import Control
-from keyquorum_custodian.trust.members import require_member
+from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.members import require_member
+from keyquorum_custodian.decide.release.approvals import Approvers
+from keyquorum_custodian.decide.release.delegates import Delegates
+from keyquorum_custodian.decide.release.rights import Rights
+from keyquorum_custodian.decide.release.slots import check_slots
 from scripts.vectors import vector_files
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.cluster.make_epoch_vectors import EVERYONE, ceremony, certificate
@@ -129,7 +130,7 @@ def _members() -> Family:
         return signed("members", {f"owner {name}": "ab" * 32 for name in names}, Topic("members"), "ann")
 
     def request(name):
-        return lambda at: require_member(at.bulletins, name, "ab" * 32)
+        return lambda at: at.sources.views(ADMITTED).require(lambda view: require_member(view, name, "ab" * 32))
 
     acts = {
         "only alice": Act(only("alice"), "bob", "alice"),
@@ -139,8 +140,8 @@ def _members() -> Family:
     return Family((only("alice", "bob"),), acts, {name: request(name) for name in ("alice", "bob")})
 
 
-def _rights(at) -> Rights:
-    return Rights(at.changes, SimpleNamespace(has=lambda *_: False, require_covered=lambda *_: None))
+def _rights(at, control=None) -> Rights:
+    return Rights(control or _control(at), SimpleNamespace(has=lambda *_: False, require_covered=lambda *_: None))
 
 
 def _grant(grant_id, digest, *, listed=True, issued_at=NOW):
@@ -220,8 +221,8 @@ def _teams() -> Family:
 
     def request(name):
         asked = SimpleNamespace(owner="alice", owner_identity=ALICE), Delegate(name=name, identity=BOB), NOTHING, NOW
-        control = SimpleNamespace(person=lambda _: BOB)
-        return lambda at: Delegates("ch-1", at.changes, control, at.bulletins, None).require(*asked)
+        control = partial(SimpleNamespace, person=lambda _: BOB)
+        return lambda at: Delegates("ch-1", control(sources=at.sources), None).require(*asked)
 
     acts = {
         "add": Act(only(bob, carol)),
@@ -239,7 +240,7 @@ def _ciphers() -> Family:
         asked = SimpleNamespace(
             owner="alice", owner_identity=ALICE, key_id="demo", name="cards", epoch=epoch, slot_count=1
         )
-        return lambda at: check_slots(asked, 1, at.changes, _control(at), with_data=False)
+        return lambda at: _control(at).require(lambda names: check_slots(names, asked, 1, with_data=False))
 
     acts = {"1": Act(oldest(1), "", "1 2"), "2": Act(oldest(2), "1", "2"), "3": Act(oldest(3), "1 2")}
     return Family((), acts, {"1": request(1), "2": request(2)}, afterwards=(oldest(1),))
@@ -251,8 +252,8 @@ def _approvals() -> Family:
     asked = ApprovalRequest(owner="bob", identity=BOB, to=("alice",), reason="first", not_after=END, document=b"{}")
 
     def request(at):
-        found = Approvers(at.changes, lambda _: ALICE, NOTHING, asker, BOB, "ab" * 32, NOW).find(job, ["alice"])
-        return any(each.reason == "first" for each in found)
+        find = Approvers(lambda _: ALICE, NOTHING, asker, BOB, "ab" * 32, NOW).find
+        return all(at.sources.views().each(lambda view: any(e.reason == "first" for e in find(view, job, ["alice"]))))
 
     acts = {
         "ask": Act(owned(asked)),
@@ -270,7 +271,7 @@ def _rotation(number: int) -> Sign:
 
 def _certificates() -> Family:
     def request(number):
-        return lambda at: CeremonySeat.span(at, "demo").last < number
+        return lambda at: Seat.span(at, "demo").last < number
 
     acts = {
         "make epoch 3": Act(_rotation(3), "3"),
@@ -279,8 +280,8 @@ def _certificates() -> Family:
     }
 
     def go_on(at):
-        for outcome in at.changes.restricting(ceremony_topic(ceremony(3))):
-            require_not_cancelled(outcome)
+        for ending in Seat.endings(at, ceremony(3)):
+            require_not_cancelled(ending)
         return request(3)(at)
 
     return Family((_rotation(2),), acts, {"3": request(3), "4": request(4), "go-on": go_on}, "3 4", (_rotation(5),))
@@ -293,11 +294,11 @@ def _erasures() -> Family:
         "notice": Act(owned(owners.Notice(**OF_ALICE, notice=notice))),
         "erase": Act(word(ERASURE, erasure, *EVERYONE), "repair"),
     }
-    return Family((), acts, {"repair": lambda at: at.changes.require_not_erased("demo", 1)}, "repair")
+    return Family((), acts, {"repair": lambda at: Seat.require_not_erased(at, "demo", 1)}, "repair")
 
 
 def _control(at) -> Control:
-    return Control(SimpleNamespace(identity={"alice": ALICE, "bob": BOB}.get), at.changes)
+    return Control(SimpleNamespace(identity={"alice": ALICE, "bob": BOB}.get), at.sources)
 
 
 def _transfers() -> Family:

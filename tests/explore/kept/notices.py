@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
-from functools import cache
+from functools import cache, partial
 from itertools import permutations, product
 from types import SimpleNamespace
 from typing import NamedTuple
@@ -64,7 +64,8 @@ class _Keeper(Custodian):
         members = SimpleNamespace(was_revoked=lambda *_, **__: False, had_left=lambda *_, **__: False)
         notices = DataNotices(self.disk, control, **unused, members=members, ledger_decides=True, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase
-        seat = SimpleNamespace(changes=self.changes, keystore=self.disk, now=lambda: NOW)
+        seat = SimpleNamespace(changes=self.changes, sources=self.sources, keystore=self.disk, now=lambda: NOW)
+        seat.needing = partial(needing, self.disk)
         self.changes.listeners.append(Following(seat, notices.keep_entered, lambda: True))
 
     def _erase(self, *_) -> None:

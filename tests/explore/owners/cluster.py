@@ -21,9 +21,9 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_custodian.release import services
-from keyquorum_custodian.release.data_sets import Data, DataSets
-from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.permits import Data
+from keyquorum_custodian.decide.release.data_sets import DataSets
 from keyquorum_gpu_worker.agent import standing
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.vector_files import NOW
@@ -71,7 +71,8 @@ class Cluster:
         self.files = {name: who for who, name in OWN_NAMES.items() if who != "second"}
         self.withheld, self.withholds = [], lambda: False
         owners = Stub(identity=lambda name: public(self.files[name]))
-        self.control, self.rights = Control(owners, self.changes), families._rights(self.at)
+        self.control = Control(owners, self.at.sources)
+        self.rights = families._rights(self.at, self.control)
         self.data_sets = DataSets(self.control, Stub(in_use=lambda _: _EPOCH), self.rights)
         self.add(families.roster())
 
@@ -104,8 +105,9 @@ class Cluster:
         return passes(self.data_sets.check, Data(b"", ((header, grant),)), self.at.withdrawn.current(), self.now)
 
     def serves(self, manifest, subject: bytes) -> bool:
-        signed = passes(self.control.require_signature, NAME, manifest.owner_identity, self.at.withdrawn.current())
-        return signed and passes(services.require_in_force, manifest, subject, self.rights, self.control)
+        signer = NAME, manifest.owner_identity, self.at.withdrawn.current()
+        signed = passes(self.control.require, lambda names: names.require_signature(*signer))
+        return signed and passes(self.rights.require_service, manifest, subject)
 
     async def agent_runs(self, manifest, subject: bytes) -> bool:
         """The lease is from a corrupt quorum of an earlier rule."""
@@ -123,7 +125,7 @@ class Cluster:
 
         states = {each.tag: state(each) for each in topics}
         said = Stub(topic=states.get, owner_fingerprint=self.control.identity(NAME).fingerprint)
-        said.passed_on = self.rights.passed_on(NAME, list(states), self.control, self.at.withdrawn.current())
+        said.passed_on = self.rights.passed_on(NAME, list(states), self.at.withdrawn.current())
         return standing._Answer(FIRST, manifest, {each.id: said for each in FIRST.custodians}, {}, self.contents)
 
     # -- what a command sees -------------------------------------------------------------------------------------------

@@ -7,7 +7,7 @@ import pytest
 from keyquorum_core.attestation.sev_snp import appraisal
 from keyquorum_core.drill_report import DrillOutcome
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.release import leases
+from keyquorum_custodian.decide.release import leases
 from keyquorum_protos.v1.firmware_drill_pb2 import JudgeWorkerRequest
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import FirmwareDrillStub
 from tests.support.scenes.coordinator import refusal

@@ -21,8 +21,6 @@ from keyquorum_custodian.backup.records import forget_backups
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.copies import FILE, LeafCopies
-from keyquorum_custodian.release.delegates import Delegates
-from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.server.calls.description import Description
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.custodian import PASSPHRASE, THREE, equip
@@ -184,7 +182,7 @@ def test_missing_history_ends_earlier_grants_also_after_the_next_restore(scene):
 def test_missing_history_ends_a_delegation_that_a_later_list_only_repeats(tmp_path):
     team = Team(tmp_path / "cluster")
     committee, node = team.committee, team.node
-    delegates = Delegates(ME, node.changes, node.control, node.bulletins, None)
+    delegates = node.gate.checks.delegates
     signed = SimpleNamespace(owner="hospital", owner_identity=team.hospital.identity.public)
 
     def asks():
@@ -201,7 +199,7 @@ def test_missing_history_ends_a_delegation_that_a_later_list_only_repeats(tmp_pa
     assert asks() == again
     service = SimpleNamespace(name="web", listed=True)
     earlier = SimpleNamespace(**vars(signed), service=service, issued_at=committee.clock.now - 1)
-    rights = Rights(node.changes, node.gate.revoked_grants)
+    rights = node.gate.checks.rights
     assert "missing history" in refused(Reason.REVOKED, rights.require_service, earlier, bytes(32)).message
     committee.close()
 

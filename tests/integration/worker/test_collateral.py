@@ -43,6 +43,7 @@ from tests.support.vendors import azure, clouds, composite, intel_vendor, nvidia
 from tests.support.vendors.collateral import BY, NEWS, NONCE, OPERATOR, SIGNER, WINDOW, bare, scene
 from tests.support.vendors.vectors import vector
 from tests.support.vendors.vendor_services import DAY, appoint, pcs_answers
+from tests.support.views import for_workers
 
 __all__ = ["scene"]
 pytestmark = pytest.mark.slow
@@ -230,15 +231,12 @@ def test_nor_behind_an_exception_that_waiting_reference_values_have_ended(scene)
     NEWS["intel level"][0](scene.services)
     scene.refresh(force=True)
     inventory = Inventory.read(Bulletin("demo", "inventory", 1, 0, 1, composite.inventory_body()))
-    accepted, waiting = {"reference-values": read_reference(body), "inventory": inventory}, {}
-    bulletins = Mock(
-        get=lambda kind: Mock(value=accepted[kind.name]), upcoming=lambda kind: waiting.get(kind.name, ()), digest=str
-    )
+    references = [read_reference(body)]
     windows, keystore = Mock(current_nonces=lambda: {WINDOW: NONCE}), Mock(appraisal=lambda *_: None)
     kept = Mock(bundle=scene.bundle(CUSTODIANS), digest=bytes(32))
-    appraisals = Appraisals(bulletins, "ch-1", windows, keystore, Mock(), (), kept)
+    appraisals = Appraisals(for_workers(references, inventory), "ch-1", windows, keystore, Mock(), (), kept)
     appraisals.appraise(old, b"", ["tdx"], int(scene.now))
-    waiting["reference-values"] = [Mock(value=scene.reference, digest=scene.reference.digest)]
+    references.append(scene.reference)
     with pytest.raises(KeyquorumError) as caught:
         appraisals.appraise(old, b"", ["tdx"], int(scene.now))
     assert caught.value.reason is Reason.TCB

@@ -73,7 +73,7 @@ async def test_a_service_of_the_last_release_runs_unless_it_was_revoked_then(old
     kept, revoked = [await owners.service(owners.alice, listed=False) for _ in range(2)]
     revocation = GrantRevocation("demo", "alice", revocation_id(revoked[1])).sign(owners.alice.identity)
     for node in older.committee.nodes.values():
-        node.gate.revoked_grants.add(revocation, int(time.time()))
+        node.revoked_grants.add(revocation, int(time.time()))
     await next_roster(older, oldest_release=RELEASE)
     await owners.enter()
     await owners.expect(kept, runs=True)
@@ -107,7 +107,7 @@ async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners
     services = [await owners.service(each, name=f"model-{number}") for number, each in enumerate(earlier)]
     for each in earlier:
         recovery = Transfer("alice", each.identity.public, "alice", owners.alice.identity.public.fingerprint, True)
-        owners.committee.nodes["ch-1"].control.require_credible(recovery)
+        owners.committee.nodes["ch-1"].vouching.require_credible(recovery)
         await owners.transfer(each, owners.alice, by_operators=True)
     for each in (*disputed, *services):
         await owners.expect(each, runs=each in services)

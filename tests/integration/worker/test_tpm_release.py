@@ -166,7 +166,7 @@ class Release:
         """Return one custodian's appraisal of the evidence."""
         node = self.committee.nodes["ch-1"]
         tpms = Tpms(node.keystore)
-        appraisals = Appraisals(node.bulletins, "ch-1", node.windows, node.keystore, tpms)
+        appraisals = Appraisals(node.sources, "ch-1", node.windows, node.keystore, tpms)
         digest = hashlib.sha256(evidence).digest()
         return appraisals.appraise(evidence, digest, self.types, int(self.committee.clock()))
 

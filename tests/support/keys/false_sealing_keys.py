@@ -7,7 +7,7 @@ import pytest
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.server.calls import data_sets as calls
+from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.trust.owners import add_owner
 from tests.support.custodian import build_committee, save_keys
 from tests.support.data_sets import FIVE
@@ -33,12 +33,12 @@ async def scene(tmp_path, monkeypatch):
 
 def two_lie(scene, monkeypatch):
     """Two custodians endorse a random key for one seed. The coordinator is honest, and all five answer."""
-    c, honest, false = scene.committee, calls.sealing_keys, RecipientKey.generate()
+    c, honest, false = scene.committee, seeds._sealing_keys, RecipientKey.generate()
     *liars, _ = c.quorum.holders(0)
     theirs = [c.nodes[name].epochs.active("key-1", 1) for name in liars]
 
     def keys(epoch, *more, **options):
         found = honest(epoch, *more, **options)
-        return {**found, 0: false} if any(epoch is each for each in theirs) else found
+        return {**found, 0: false} if not options["keep"] and any(epoch is each for each in theirs) else found
 
-    monkeypatch.setattr(calls, "sealing_keys", keys)
+    monkeypatch.setattr(seeds, "_sealing_keys", keys)

@@ -7,7 +7,7 @@ import dataclasses
 from keyquorum_coordinator.jobs.stored.leaves import submission_leaf
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest as manifests
-from keyquorum_custodian.release.job_starts import FirstLeaf
+from keyquorum_custodian.decide.release.request import FirstLeaf
 
 DAY = 86400
 

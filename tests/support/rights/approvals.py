@@ -41,7 +41,7 @@ class Scene(DataScene):
 
     def use(self, text):
         engine = policies.engine(text)
-        self.node.gate._policy._documents.engine = lambda: engine
+        self.node.policy._documents.engine = lambda: engine
 
     def decision(self, name, scope, signer=None, **members):
         signer = self.people[signer or name]

@@ -38,7 +38,7 @@ class Scene(DataScene):
     def revoke_as_before(self, grant):
         signed = GrantRevocation("demo", "hospital", Grant.peek(grant).id).sign(self.hospital.identity)
         for node in self.committee.nodes.values():
-            node.gate.revoked_grants.add(signed, gate.START)
+            node.revoked_grants.add(signed, gate.START)
 
     def new_grant(self, **limits):
         return self.grant(to_identity=self.committee.owner.identity.public.fingerprint, listed=True, **limits)

@@ -9,7 +9,7 @@ from keyquorum_core.datasets.header import Description, make_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service
-from keyquorum_custodian.keys.sealing_keys import sealing_keys
+from keyquorum_custodian.keys.seeds import _sealing_keys
 from keyquorum_local.layout import SERVICES
 from tests.support import policies
 from tests.support.custodian import build_committee
@@ -33,7 +33,7 @@ class Scene:
         self.decide_by(policies.ALLOW_ALL + SERVICES, 2)
         keys = {}
         for node in committee.nodes.values():
-            keys |= sealing_keys(node.epochs.active("key-1", 1), None, keep=False)
+            keys |= _sealing_keys(node.epochs.active("key-1", 1), None, keep=False)
         to = SealingKey("key-1", 1, 0, (), True, self.node.roster, [keys[at].public for at in sorted(keys)], b"")
         about = Description("demo", "alice", self.owner.public, "service", "internal", layout="job")
         self.header = make_header(about, os.urandom(32), to, self.owner)

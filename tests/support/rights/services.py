@@ -17,8 +17,6 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.release.services import require_in_force
 from keyquorum_gpu_worker.agent.standing import require_standing
 from tests.support.agents import describe
 from tests.support.keys.invented_epochs import WorkerLink
@@ -70,8 +68,10 @@ class Owners:
     def gate_serves(self, service):
         node, manifest = self.committee.nodes["ch-1"], service[0]
         try:
-            node.control.require_signature(manifest.owner, manifest.owner_identity, node.withdrawn.current())
-            require_in_force(*service, Rights(node.changes, node.gate.revoked_grants), node.control)
+            node.control.require(
+                lambda names: names.require_signature(manifest.owner, manifest.owner_identity, node.withdrawn.current())
+            )
+            node.gate.checks.rights.require_service(*service)
         except KeyquorumError:
             return False
         return True

@@ -128,7 +128,7 @@ class Team(DataScene):
 
     def decide_by(self, cedar):
         engine = policies.engine(cedar)
-        self.node.gate._policy._documents.engine = lambda: engine
+        self.node.policy._documents.engine = lambda: engine
 
     def takes(self, signer, value):
         content = owners_change(self.committee, signer, value)

@@ -106,4 +106,4 @@ class AlicesService:
         return replace(request, data=self.inputs)
 
     def status(self):
-        self.scene.node.gate.require_service(self.manifest, self.binding.subject, self.binding.job_id)
+        self.scene.node.gate.dry_run().require_service(self.manifest, self.binding.subject, self.binding.job_id)

@@ -29,9 +29,9 @@ from keyquorum_core.leaves.types import NO_POLICY, Run
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.protocol import Leaf
+from keyquorum_custodian.decide.release.request import FirstLeaf
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.outlook.verdicts import Verdicts
-from keyquorum_custodian.release.job_starts import FirstLeaf
 from keyquorum_custodian.server.calls.advice import AdviceService
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.trust.owners import add_owner

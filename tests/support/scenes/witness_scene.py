@@ -10,9 +10,10 @@ from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.quorum import Custodian, Quorum
+from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore
-from keyquorum_custodian.ledger.witness import Inclusion, Witness
+from keyquorum_custodian.ledger.witness import Witness
 from tests.support.ledger import MemoryLog
 
 __all__ = ["AGE", "COSIGNERS", "LOG", "ME", "OTHERS", "QUORUM", "START", "TRUST", "Scene", "make_scene"]

@@ -26,6 +26,7 @@ from keyquorum_protos.v1 import collateral_pb2 as pb
 from tests.support.vendor import development_chip, development_vendor
 from tests.support.vendors import composite, intel_vendor, nvidia
 from tests.support.vendors.vendor_services import appoint, vendor_services
+from tests.support.views import for_workers
 
 OPERATOR, SIGNER = Identity.generate(), Identity.generate()
 BY = Signers("demo", {"olga": OPERATOR.public}, 1)
@@ -118,11 +119,11 @@ class Custodian:
 
     def __init__(self, scene):
         inventory = Inventory.read(Bulletin("demo", "inventory", 1, 0, 1, composite.inventory_body()))
-        accepted = {"reference-values": scene.reference, "inventory": inventory}
-        bulletins = Mock(get=lambda kind: Mock(value=accepted[kind.name]), upcoming=lambda kind: (), digest=str)
         windows, keystore = Mock(current_nonces=lambda: {WINDOW: NONCE}), Mock(appraisal=lambda *_: None)
-        self.scene, self.kept = scene, KeptCollateral(scene.path / "kept.json", BY, bulletins, scene.clock)
-        self.appraisals = Appraisals(bulletins, "ch-1", windows, keystore, Mock(), (), self.kept)
+        self.scene, self.kept = scene, KeptCollateral(scene.path / "kept.json", BY, Mock(), scene.clock)
+        self.appraisals = Appraisals(
+            for_workers([scene.reference], inventory), "ch-1", windows, keystore, Mock(), (), self.kept
+        )
 
     def refresh(self):
         assert self.scene.refresh(force=True).problems == {}

@@ -15,9 +15,9 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import open_card
 from keyquorum_custodian.config import CustodianConfig, load_config, render_config
+from keyquorum_custodian.decide.release.quota import Quota
 from keyquorum_custodian.enrolment import initialise
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.trust.owners import Owners, add_owner, load_operators
 from keyquorum_runtime.listeners.ports import parse_address
 

@@ -9,14 +9,15 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
+from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.legacy.signed_notices import sign_notice
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.recovery import WAITING_SECONDS
 from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_custodian.decide.owners.members import require_member
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_custodian.trust import data_notices, owners
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_custodian.trust.members import require_member
 from keyquorum_custodian.trust.owners import Owners, add_owner
 from keyquorum_custodian.trust.roster_files import read_next
 from tests.support.ceremonies import Destroy, refused
@@ -74,7 +75,7 @@ def test_there_is_a_limit_on_owners(committee, monkeypatch):
 def test_an_owner_from_the_board_counts_only_with_a_list_of_members(committee):
     folder, node = committee.directory("ch-1") / "owners", committee.open("ch-1")
     add_owner(folder, (committee.folder / "alice.pub.json").read_bytes(), request=DIGEST)
-    known = Owners(folder, lambda name, request: require_member(node.bulletins, name, request))
+    known = Owners(folder, lambda name, request: require_member(node.sources.views(ADMITTED).newest, name, request))
     assert known.all() == {}
     refused(Reason.UNKNOWN_OWNER, known.identity, "alice")
 

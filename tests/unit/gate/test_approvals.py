@@ -90,13 +90,13 @@ def test_an_approval_counts_once_it_is_decided_and_ends_with_an_undecided_refusa
     scene.lacks(job)
 
 
-def test_an_approval_counts_until_the_one_that_replaces_it_is_decided(scene):
+def test_an_approval_ends_with_the_leaf_of_the_one_that_replaces_it(scene):
     job, scope = scene.new_job()
     scene.approve("bob carol", scope)
     committee, request = scene.committee, scene.committee.owner_request(job)
     committee.ledger.enter(scene.decision("carol", scope, request="22" * 32, reason="another"))
     show(committee, ["ch-1"], committee.ids[:2])
-    assert scene.node.gate.release(request).custodian == "ch-1"
+    scene.refuses(request, "APPROVAL", "policy")
     show(committee)
     scene.lacks(job)
 

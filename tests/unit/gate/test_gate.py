@@ -22,9 +22,11 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job import manifest
 from keyquorum_core.release.protocol import NO_LEASE, Leaf, LeaseTerms, open_share, open_window, verify_answer
 from keyquorum_core.times import moment
-from keyquorum_custodian.ledger.witness import NOWHERE
+from keyquorum_custodian.decide.release.checks import CHECKS
+from keyquorum_custodian.decide.release.leaf import LEAF_SKEW
+from keyquorum_custodian.decide.release.request import NOWHERE
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.release.gate import CHECKS, LEAF_SKEW, ReleaseRequest
+from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.custodian import Committee, build_committee
 from tests.support.scenes.gate import START, Clock, gates, refused, signed
 from tests.support.scenes.releases_made import release_count
@@ -158,7 +160,7 @@ def test_what_is_too_large_is_refused_before_anything_is_computed_over_it(
             hashed.append(len(data))
             return hashlib.sha256(data)
 
-    monkeypatch.setattr("keyquorum_custodian.release.gate.hashlib", Sha256)
+    monkeypatch.setattr("keyquorum_custodian.decide.release.checks.hashlib", Sha256)
     refused(node, request, check, Reason.TOO_LARGE)
     assert size + 1 not in hashed
 

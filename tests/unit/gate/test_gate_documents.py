@@ -123,20 +123,20 @@ def test_a_kept_appraisal_survives_a_restart_until_its_hardware_is_dropped(
     committee.generate()
     evidence = committee.evidence(*worker)
     committee.nodes["ch-1"].gate.release(committee.worker_request(evidence))
-    committee.nodes["ch-1"].gate.flush()
+    committee.nodes["ch-1"].flush()
     chip = HardwareId("sev-snp", development_chip().chip_id.hex())
     for _ in range(2):
         committee.nodes.pop("ch-1").close()
         node = committee.open("ch-1")
         clock.now += 1
         node.gate.release(committee.worker_request(evidence))  # on the kept appraisal: the nonce died with the process
-        list(node.gate._appraisals.drop({str(HardwareId("sev-snp", "01" * 64))}))
+        list(node.appraisals.drop({str(HardwareId("sev-snp", "01" * 64))}))
         node.gate.release(committee.worker_request(evidence))
-        list(node.gate._appraisals.drop({str(chip)}))
+        list(node.appraisals.drop({str(chip)}))
         evidence_refused(committee, node, evidence, Reason.STALE)
         evidence = committee.evidence(*worker, nodes=["ch-1"])
         node.gate.release(committee.worker_request(evidence))
-        node.gate.flush()
+        node.flush()
     committee.close()
 
 
@@ -157,7 +157,7 @@ def test_all_five_types_in_one_document_release_a_share_once_and_again_after_a_r
     envelope = signed(committee, evidence_types=composite.ALL)
     request = committee.worker_request(evidence, envelope)
     node.gate.release(request)
-    node.gate.flush()
+    node.flush()
     committee.nodes.pop("ch-1").close()
     node = committee.open("ch-1")
     node.gate.release(request)

@@ -87,7 +87,7 @@ def test_an_appraisal_survives_a_restart_and_nothing_else_does(
     appraised, fresh = committee.evidence(*worker), committee.evidence(worker[0], Identity.generate())
     node = committee.nodes["ch-1"]
     node.gate.release(committee.worker_request(appraised))
-    node.gate.flush()
+    node.flush()
     committee.nodes.pop("ch-1").close()
     node = committee.open("ch-1")
     node.gate.release(committee.worker_request(appraised))
@@ -101,7 +101,7 @@ def test_appraisals_that_cannot_be_saved_do_not_pile_up(
     made = [committee.evidence(worker[0], Identity.generate()) for _ in range(4)]
     for evidence in made:
         node.gate.release(committee.worker_request(evidence))
-    kept = node.gate._appraisals._unsaved
+    kept = node.appraisals._unsaved
     assert list(kept) == [hashlib.sha256(evidence).digest() for evidence in made[-2:]]
 
 

@@ -20,12 +20,13 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.protocol import WINDOW_LIFETIME
-from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_custodian.decide.documents import Accepted
+from keyquorum_custodian.decide.release import workers
+from keyquorum_custodian.decide.release.job_starts import START_GRACE
+from keyquorum_custodian.decide.release.request import FirstLeaf
 from keyquorum_custodian.keystore.restore_state import Mark
 from keyquorum_custodian.legacy import revoked_grants
-from keyquorum_custodian.release import appraisals
-from keyquorum_custodian.release.job_starts import START_GRACE, FirstLeaf
-from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.trust.owners import add_owner
 from tests.support.ceremonies import Make, refused
 from tests.support.custodian import THREE, build_committee, new_roster, save_keys
@@ -79,12 +80,12 @@ def test_a_restored_custodian_serves_only_what_the_others_confirm(scene, monkeyp
 @pytest.mark.parametrize("target", ["roster", "policy"])
 def test_a_gate_is_not_ready_under_a_revoked_document(scene, monkeypatch, target):
     node = scene.node
-    node.gate.require_ready()
+    node.gate.dry_run().require_ready()
     subject = node.roster.digest if target == "roster" else node.policy.in_force()[0].bundle_digest
     entry = {"target": target, "subject": subject, "reason": "wrong", "at": 1}
     bulletin = Bulletin("demo", REVOCATIONS.name, 1, 1, 2, {"revoked": [entry], "lifted": []})
-    monkeypatch.setattr(node.bulletins, "last", lambda _: Revocations.read(bulletin))
-    refused(Reason.REVOKED, node.gate.require_ready)
+    monkeypatch.setattr(node.bulletins.known(REVOCATIONS), "last", Accepted.of(bulletin, REVOCATIONS))
+    refused(Reason.REVOKED, node.gate.dry_run().require_ready)
 
 
 def test_a_verified_manifest_does_not_outlive_its_owners_keys(scene, tmp_path):
@@ -206,13 +207,13 @@ INSPECTED = Inspection("Example AG", 1000)
     ],
 )
 def test_a_worker_waits_while_a_change_of_its_facts_is_not_accepted(scene, inspection, item, what):
-    found = scene.node.gate._appraisals.appraise(scene.evidence, bytes(32), ["sev-snp"], START)
+    found = scene.node.appraisals.appraise(scene.evidence, bytes(32), ["sev-snp"], START)
     accepted = replace(found, machine=replace(found.machine, inspection=INSPECTED))
     later = replace(found, machine=replace(found.machine, inspection=replace(INSPECTED, at=1001)))
-    assert appraisals._common(accepted, later) == accepted
+    workers._require_same(accepted, later)
     items = tuple(replace(each, **item) for each in found.items)
     following = replace(found, machine=replace(found.machine, inspection=inspection), items=items)
-    assert f"worker's {what}," in refused(Reason.APPROVAL, appraisals._common, accepted, following).message
+    assert f"worker's {what}," in refused(Reason.APPROVAL, workers._require_same, accepted, following).message
 
 
 @pytest.mark.parametrize("why", ["x" * 10_000, "two\nlines"], ids=["long", "unprintable"])
@@ -223,7 +224,7 @@ def test_a_quarantine_is_lifted_only_for_a_readable_reason(scene, why):
 def test_an_owner_cannot_fill_the_disk_with_revocations(scene, monkeypatch):
     monkeypatch.setattr(revoked_grants, "_MAX_REVOKED", 0)
     revocation = GrantRevocation("demo", "hospital", "11" * 16).sign(scene.hospital.identity)
-    refused(Reason.QUOTA, scene.node.gate.revoked_grants.add, revocation, START)
+    refused(Reason.QUOTA, scene.node.revoked_grants.add, revocation, START)
 
 
 def test_a_service_runs_only_while_the_ledger_has_decided_on_it(scene, committee):
@@ -231,7 +232,7 @@ def test_a_service_runs_only_while_the_ledger_has_decided_on_it(scene, committee
     node, signer, subject = committee.nodes["ch-1"], committee.owner.identity, bytes(32)
     service = Service(name="model", machines=({"sev-snp.measurement": "00" * 48},), listed=True)
     signed = committee.manifest(options=JobOptions(service=service, egress=("*",), sealed_key=scene.header.encoded))
-    require = Rights(node.changes, node.gate.revoked_grants).require_service
+    require = node.gate.checks.rights.require_service
     who = {"owner": "alice", "identity": signer.public}
     refused(Reason.GRANT, require, signed, subject)
     listed = ServiceValue(**who, name="model", services=(ListedService(revocation_id(subject), START + 9),))

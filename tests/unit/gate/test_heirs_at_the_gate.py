@@ -8,8 +8,8 @@ from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_custodian.release.data_sets import Data
-from keyquorum_custodian.release.job_starts import START_GRACE
+from keyquorum_custodian.decide.permits import Data
+from keyquorum_custodian.decide.release.job_starts import START_GRACE
 from tests.support.ceremonies import Make, refused
 from tests.support.rights.transfers import AlicesService, scene, template
 from tests.support.scenes.changes import enter
@@ -41,8 +41,8 @@ def test_a_retired_identitys_service_opens_no_data_of_its_heir(scene):
     scene.transfer(lost, heir, name="alice", by_operators=True)
     scene.refuses(stealing.request(), "UNKNOWN_OWNER")
     data = Data(b"", ((header, None),))
-    refused(Reason.UNKNOWN_OWNER, scene.node.gate.require_data, data, lost.identity.public)
-    scene.node.gate.require_data(data, heir.identity.public)
+    refused(Reason.UNKNOWN_OWNER, scene.node.gate.dry_run().require_data, data, lost.identity.public)
+    scene.node.gate.dry_run().require_data(data, heir.identity.public)
 
 
 def test_an_earlier_chains_data_opens_only_when_its_last_transfer_is_decided(scene):
@@ -74,7 +74,7 @@ def test_the_owner_for_drills_inherits_no_name(scene):
     content = scene.announce(heir=scene.admit("drill", canary=True))
     scene.passes(PERIOD)
     assert scene.offers() == []
-    refused(Reason.CANARY, scene.node.control.require_credible, Transfer.read(peek_bulletin(content)))
+    refused(Reason.CANARY, scene.node.vouching.require_credible, Transfer.read(peek_bulletin(content)))
 
 
 # -- a status promises nothing that the gate refuses -------------------------------------------------------------------
@@ -82,9 +82,9 @@ def test_the_owner_for_drills_inherits_no_name(scene):
 
 def test_the_status_refuses_a_grant_to_an_earlier_identity(scene):
     asker = "bob", scene.bob.identity.public.fingerprint, "key-1", 1
-    assert scene.node.gate.require_asker(*asker) == scene.bob.identity.public
+    assert scene.node.gate.dry_run().require_asker(*asker) == scene.bob.identity.public
     scene.admit("bob")
-    refused(Reason.GRANT, scene.node.gate.require_asker, *asker)
+    refused(Reason.GRANT, scene.node.gate.dry_run().require_asker, *asker)
 
 
 def test_the_status_refuses_a_service_of_the_owner_for_drills_under_a_real_key(scene):

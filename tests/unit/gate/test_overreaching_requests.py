@@ -8,8 +8,8 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import Reason
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.release.slots import MAX_SLOTS
-from keyquorum_custodian.release.data_sets import Data
-from keyquorum_custodian.release.slots import check_slots
+from keyquorum_custodian.decide.permits import Data
+from keyquorum_custodian.decide.release.slots import check_slots
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.custodian import THREE
 from tests.support.data_sets import Scene, sealing_key_of
@@ -36,14 +36,16 @@ def test_a_wider_delegation_starts_only_when_it_is_decided(own):
 def test_a_job_beyond_its_delegation_is_refused_before_a_worker_asks(own):
     job = peek_request(own.runs(own.alice, own.header).manifest).document
     own.delegate(own.person())
-    own.node.gate.require_delegated(job, [own.header])
+    own.node.gate.dry_run().require_delegated(job, [own.header])
     own.delegate(own.person("submit"))
-    refused(Reason.DELEGATION, own.node.gate.require_delegated, job, [own.header])
+    refused(Reason.DELEGATION, own.node.gate.dry_run().require_delegated, job, [own.header])
 
 
 def test_a_custodian_with_many_seeds_refuses_the_largest_request_for_slots(own):
     def check(count, seeds):
-        check_slots(slot_request(own.committee, count), seeds, own.node.changes, own.node.control, with_data=False)
+        own.node.control.require(
+            lambda names: check_slots(names, slot_request(own.committee, count), seeds, with_data=False)
+        )
 
     many = 3003  # each custodian's seeds under "7 of 15"
     check(MAX_SLOTS, 2)
@@ -68,4 +70,6 @@ def test_an_owners_job_under_the_next_epoch_gets_no_data_of_a_destroyed_epoch(sc
     scene.node.gate.release(scene.request(header, b"", job))
     Destroy(committee, "old", 1).approve().erase()
     scene.refuses(replace(scene.request(header, b"", job), unheard=True), "KEY_STATE")
-    refused(Reason.KEY_STATE, scene.node.gate.require_data, Data(b"", ((header, None),)), alice.identity.public)
+    refused(
+        Reason.KEY_STATE, scene.node.gate.dry_run().require_data, Data(b"", ((header, None),)), alice.identity.public
+    )

@@ -73,7 +73,7 @@ def test_a_service_gets_only_what_its_owner_and_the_policies_allow(scene):
 def test_a_revocation_survives_restarts_and_cannot_be_missed(scene):
     assert scene.node.gate.release(scene.request())
     revocation = GrantRevocation("demo", "alice", revocation_id(peek_request(scene.envelope).binding().subject))
-    scene.node.gate.revoked_grants.add(revocation.sign(scene.owner), START)
+    scene.node.revoked_grants.add(revocation.sign(scene.owner), START)
     scene.committee.nodes.pop("ch-1").close()
     node = scene.committee.open("ch-1")
     refused(node, scene.request(), "service", Reason.REVOKED)

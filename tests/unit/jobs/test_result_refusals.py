@@ -60,7 +60,7 @@ def test_a_share_with_wrong_terms_blames_its_custodian(committee, monkeypatch, c
     answers = Answers(job, committee.roster, committee.quorum, worker, "worker", clock=committee.clock, terms=certified)
     answers.ask(evidence=request.evidence)
     answers.take_leaf(request.leaf, committee.ledger.shown(request.leaf))
-    monkeypatch.setattr("keyquorum_custodian.release.gate.encode_share", lambda seeds, _: encode_share(seeds, stated))
+    monkeypatch.setattr("keyquorum_custodian.keys.seeds.encode_share", lambda seeds, _: encode_share(seeds, stated))
     answers.take(node.gate.release(request), node.windows.current().statement)
     assert answers.blamed == ("ch-1",)
 

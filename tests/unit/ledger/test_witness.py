@@ -16,8 +16,9 @@ from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, witnessed
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.notes import Note, NoteSignature
+from keyquorum_custodian.decide.release.request import NOWHERE
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.witness import NOWHERE, CheckpointUpdate
+from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from tests.support.ledger import MemoryLog
 from tests.support.scenes.witness_scene import AGE, COSIGNERS, LOG, ME, OTHERS, START, TRUST, Scene, make_scene
 

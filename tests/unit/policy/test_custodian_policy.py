@@ -21,11 +21,11 @@ from keyquorum_core.policy.facts import WorkerFacts, custodian_entity
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import moment
+from keyquorum_custodian.decide.release.policy import worker_facts
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import Node, open_node
 from keyquorum_custodian.operator.policy_files import forget_time, leave_document
 from keyquorum_custodian.release.gate import ReleaseRequest
-from keyquorum_custodian.release.policy import worker_facts
 from tests.support import policies
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.scenes.releases_made import release_count, release_record
@@ -361,7 +361,7 @@ def test_the_latest_time_survives_a_restart_until_the_operator_says_otherwise(tm
     committee = build_committee(tmp_path, clock=clock)
     node = committee.open("ch-1")
     clock.now += 5000
-    node.gate.flush()
+    node.flush()
     committee.close()
     clock.now -= 4000
     again = open_node(committee.directory("ch-1"), PASSPHRASE, clock=clock)

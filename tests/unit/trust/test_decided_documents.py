@@ -36,7 +36,7 @@ def test_a_custodian_stops_when_a_decided_roster_expires_that_it_has_not_install
     cluster.node.gate.require_roster()
     cluster.clock.now += 1
     error = refused(Reason.EXPIRED, cluster.node.gate.require_roster)
-    assert error.message == "the ledger's roster (version 3) has expired"
+    assert error.message == "the roster (version 3) has expired"
 
 
 def test_a_document_ends_when_its_decided_successor_expires_unreviewed(cluster):
@@ -109,5 +109,5 @@ def test_a_custodian_that_may_lack_revocations_vouches_for_no_signer(cluster):
 
     node, alice = cluster.node, cluster.committee.owner.identity.public.fingerprint
     node.withdrawn.require_signer(alice)
-    unsure = Withdrawn(node.bulletins, node.leases, node.keystore, require_known)
+    unsure = Withdrawn(node.sources, node.bulletins, node.leases, node.keystore, require_known)
     assert refused(Reason.STALE, unsure.require_signer, alice).message == "some revocations may be missing"

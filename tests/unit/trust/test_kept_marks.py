@@ -10,8 +10,11 @@ from keyquorum_core.changes.transfers import Step, Transfer, retired, transferre
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.vouching import Vouching
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.trust.owners import Owners, add_owner
+from tests.support import views
 from tests.support.ceremonies import refused
 
 
@@ -33,9 +36,10 @@ def transfer_marks(giver, heir_name, heir):
 
 def ledger(decided, kept):
     """A custodian's view of these marks. A kept mark has no leaf."""
-    in_log = {topic: InForce("ab" * 32, means, 1, bytes) for topic, means in decided.items()}
+    in_log = {topic.tag: InForce("ab" * 32, means, 1, bytes) for topic, means in decided.items()}
     lost = {topic.tag: [InForce("cd" * 32, means, 0, bytes)] for topic, means in kept.items()}
-    return SimpleNamespace(newest=in_log.get, kept=lambda tag, _size: lost.get(tag, []), stated_size=2)
+    read = {"at": lambda tag, _size: in_log.get(tag), "kept": lambda tag, _size: lost.get(tag, [])}
+    return Sources(views.log(**read, stated_size=2, lost_depth=1), views.Documents({}), views.ROSTER)
 
 
 def test_a_kept_mark_does_not_give_a_name_back_to_a_chain_that_the_log_has_displaced(tmp_path, keys):
@@ -51,6 +55,9 @@ def test_operators_cannot_take_a_name_from_an_heir_that_only_a_lost_log_has(tmp_
     """In the log, the name belongs to bob, who is gone."""
     owners, decided = owners_in(tmp_path, hospital=keys.carol), transfer_marks(keys.first, "bob", keys.bob)
     order = Transfer("hospital", keys.bob, "dora", "ef" * 32, True)
-    Control(owners, ledger(decided, {})).require_no_third(order)
+    Vouching(Control(owners, ledger(decided, {})), None, None).require_no_third(order)
     control = Control(owners, ledger(decided, transfer_marks(keys.second, "hospital", keys.carol)))
-    assert refused(Reason.UNKNOWN_OWNER, control.require_no_third, order).message == "hospital has another identity"
+    assert (
+        refused(Reason.UNKNOWN_OWNER, Vouching(control, None, None).require_no_third, order).message
+        == "hospital has another identity"
+    )

@@ -10,8 +10,9 @@ from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
+from keyquorum_core.joining.documents import ADMITTED
+from keyquorum_custodian.decide.owners.members import require_listed, require_not_removed
 from keyquorum_custodian.trust.holders import RequestIdentities
-from keyquorum_custodian.trust.members import require_listed, require_not_removed
 from tests.support.boards.by_hand import fresh
 from tests.support.ceremonies import refused
 from tests.support.rights.teams import own
@@ -27,9 +28,9 @@ __all__ = ["own", "scene", "template"]
 def test_a_custodian_vouches_for_no_transfer_of_a_name_that_another_identity_has(scene, by_operators):
     real = Transfer("hospital", scene.hospital.identity.public, "bob", scene.bob.identity.public.fingerprint, False)
     real = replace(real, by_operators=by_operators)
-    scene.node.control.require_credible(real)
+    scene.node.vouching.require_credible(real)
     false = replace(real, identity=Identity.generate().public)
-    error = refused(Reason.UNKNOWN_OWNER, scene.node.control.require_credible, false)
+    error = refused(Reason.UNKNOWN_OWNER, scene.node.vouching.require_credible, false)
     assert error.message == "hospital has another identity"
 
 
@@ -61,12 +62,14 @@ def test_a_worker_is_not_suspected_if_its_own_evidence_arrives_out_of_order(scen
 
 def test_a_members_signature_stops_counting_before_its_removal_is_decided(scene):
     scene.member("aa")
-    listed = scene.node.bulletins, "dora", "aa" * 32
-    require_listed(*listed)
+
+    def require_dora():
+        scene.node.sources.views(ADMITTED).require(lambda view: require_listed(view, "dora", "aa" * 32))
+
+    require_dora()
     withhold_decisions(scene.committee)
     enter(scene.committee, scene.order("members", {}))
-    error = refused(Reason.UNKNOWN_OWNER, require_listed, *listed)
-    assert error.message == "the operators have removed the manifest's owner from the list of members"
+    assert refused(Reason.UNKNOWN_OWNER, require_dora).message.startswith("the operators have removed this owner")
 
 
 def test_an_owner_whose_request_is_withheld_stays_replaced_when_its_entry_returns(scene):
@@ -75,7 +78,9 @@ def test_an_owner_whose_request_is_withheld_stays_replaced_when_its_entry_return
 
     def require_dora():
         identities = RequestIdentities(node.config.directory)
-        require_not_removed(node.bulletins, node.changes, identities, "dora", dora.identity.public)
+        node.sources.views(ADMITTED).require(
+            lambda view: require_not_removed(view, "dora", dora.identity.public, identities)
+        )
 
     first = scene.joins(dora, hidden_from=scene.committee.ids)
     require_dora()
@@ -93,7 +98,7 @@ def grant_for_jobs(scene):
     grant = Grant(scene.header.digest, "bob", gate.START, gate.START + 60, secrets.token_hex(16))
 
     def status():
-        return scene.node.gate.require_grantee(scene.header, grant)
+        return scene.node.gate.dry_run().require_grantee(scene.header, grant)
 
     assert status() == scene.bob.identity.public
     return status
@@ -107,7 +112,7 @@ def test_the_status_refuses_a_grant_of_real_data_to_the_owner_for_drills(scene):
 
 def test_the_status_refuses_a_grant_to_an_owner_at_its_hourly_limit(scene):
     status = grant_for_jobs(scene)
-    scene.node.gate._quota.count("bob", gate.START, scene.node.config.releases_per_owner_per_hour)
+    scene.node.gate.checks.own.quota.count("bob", gate.START, scene.node.config.releases_per_owner_per_hour)
     assert refused(Reason.QUOTA, status).message == "owner bob has reached this custodian's limit of releases per hour"
 
 

@@ -14,7 +14,7 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
-from keyquorum_custodian.ceremonies.rebuild import Rebuilding
+from keyquorum_custodian.decide.ceremonies.rebuilding import check_rebuilding
 from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.trust.data_notices import DataNotices
 from tests.support.ceremonies import Destroy, Make, Rebuild, order, refused
@@ -28,7 +28,7 @@ DIGEST = "cd" * 32
 
 
 def check_repair(committee, repair):
-    at_once(Rebuilding(committee.nodes["ch-1"].ceremonies._seat).check(repair.plan, repair.certificate))
+    at_once(check_rebuilding(committee.nodes["ch-1"].ceremonies._seat, repair.plan, repair.certificate))
 
 
 def test_an_erasure_must_name_the_suite_of_its_epoch(committee):

@@ -10,7 +10,7 @@ from keyquorum_core.attestation.sev_snp.verify import verify
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.offline.verdicts.verdict import judge_sev_snp
 from keyquorum_core.release.protocol import WINDOW_SECONDS
-from keyquorum_custodian.release.policy import worker_facts
+from keyquorum_custodian.decide.release.policy import worker_facts
 from keyquorum_gpu_worker.evidence.sev_snp import endorsements_for
 from tests.support import vendor
 from tests.support.vendors.samples import NOW, crl, serial_of

@@ -5,10 +5,11 @@ import pytest
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.log_keys import origin_digest
 from keyquorum_core.ledger.merkle import MAX_PROOF, leaf_hash
+from keyquorum_custodian.decide.release.request import NOWHERE, Inclusion
 from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.ledger.store import LedgerStore, ScratchLedgerStore
 from keyquorum_custodian.ledger.vouchers import Vouchers
-from keyquorum_custodian.ledger.witness import NOWHERE, CheckpointUpdate, Inclusion, Tail
+from keyquorum_custodian.ledger.witness import CheckpointUpdate, Tail
 from tests.support.scenes.witness_scene import AGE, COSIGNERS, LOG, ME, OTHERS, START, TRUST, make_scene
 
 ORIGIN = origin_digest(LOG.origin)

@@ -369,7 +369,7 @@ class Ceremonies:
                 statements = (await changes.ask([topic, own], [stated.digest])).statements
                 # Custodians do not carry out an earlier erasure by policy if they keep a notice from a lost log.
                 is_spared = any(stated.digest in each.held_back for each in statements.valid.values())
-                if is_spared and statements.decided(own).means != COMPLETED:
+                if is_spared and own.read(statements.decided(own)) != COMPLETED:
                     return None
                 found = newest_outcome(statements, stated.digest)
                 return UnavailableError(

@@ -148,7 +148,7 @@ class Epochs:
         limits = list[int]()
         for topic in topics:
             stated = statements.latest(topic), statements.newest(topic), statements.decided(topic)
-            limits += (int(each.means) for each in stated if each.means)
+            limits += (topic.read(each) for each in stated if each.means)
             if stated[-1].means:
                 return limits
         return [*limits, 1]

@@ -121,7 +121,7 @@ class ApprovalMethods:
             value = replace(value, scope=opened.scope, reason=request.reason, not_after=request.not_after)
         statements, now = (await changes.read([value.topic, value.follows])).statements, int(self._session.clock())
         before = statements.newest(value.topic).means
-        if refuse is None and before.startswith(REFUSED):
+        if refuse is None and value.topic.parse(before).refusal:
             raise StateError(Reason.STATE, "you have refused this request", next_step="Its asker must ask again.")
         # The earlier approval can last longer, or count with other people's because it has their reason.
         if refuse is None and (earlier := await self._approved_for(value.identity, value.scope)) not in ("", digest):
@@ -163,8 +163,8 @@ class ApprovalMethods:
         if not (stated := reading.statements.newest(mark)).digest:
             return ""
         last = Approval.of(reading.content(stated))
-        means = (await changes.read([last.topic])).statements.newest(last.topic).means
-        return last.request if means == APPROVED and self._session.clock() < last.not_after else ""
+        vote = last.topic.read((await changes.read([last.topic])).statements.newest(last.topic))
+        return last.request if vote.is_approved and self._session.clock() < last.not_after else ""
 
     async def waiting(self, job_id: str, key_request: bytes, people: Sequence[str]) -> AsyncGenerator[bool, None]:
         """Ask for approvals of a refused job or key request, if the session has a reason. Yields after each new one.

@@ -17,8 +17,7 @@ from keyquorum_core.policy.advice import known_classifications
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_core.policy.foresight import require_possible
 from keyquorum_core.release.key_request import open_owned, peek_request
-from keyquorum_custodian.keys.from_token import TokenNeeded
-from keyquorum_custodian.keys.sealing_keys import open_parts
+from keyquorum_custodian.keys.seeds import can_open
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Work
 from keyquorum_custodian.outlook.stored import read_stored
@@ -52,7 +51,7 @@ class AdviceService(rpc.PolicyAdviceServicer):
         engine, situation = self._node.policy.in_force()
         reference = self._node.bulletins.accepted(REFERENCE_VALUES)
         try:
-            self._node.gate.require_delegated(manifest, headers)
+            self._node.gate.dry_run().require_delegated(manifest, headers)
             await self._work(require_possible, engine.policies, situation, JobFacts.of(manifest), data)
             if reference is not None:
                 _require_known_image(manifest, reference.value)
@@ -71,13 +70,9 @@ class AdviceService(rpc.PolicyAdviceServicer):
         header = await self._work(DataSetHeader.open, request.header)
         try:
             epoch = self._node.epochs.active(header.key_id, header.epoch)
-            try:
-                open_parts(epoch, header, {})
-            except TokenNeeded as needed:
-                open_parts(epoch, header, {needed.context: await needed.compute()})
-        except (RefusedError, StateError) as error:
-            return pb.TryHeaderResponse(foreign=error.reason is Reason.UNSEAL)
-        return pb.TryHeaderResponse()
+            return pb.TryHeaderResponse(foreign=not await can_open(epoch, header))
+        except (RefusedError, StateError):
+            return pb.TryHeaderResponse()
 
     async def ShowSubjects(self, request: ShowSubjectsRequest, context: _Context) -> ShowSubjectsResponse:
         within(len(request.documents), "number of subjects", 0, _MAX_SHOWN)

@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.operators.roster import Roster
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.offload import Work
 from keyquorum_custodian.trust.collateral import KeptCollateral, decided_appointment
@@ -27,10 +28,12 @@ class CollateralService(CollateralKeeperServicer):
         self,
         kept: KeptCollateral,
         changes: Changes,
+        sources: Sources,
         work: Work,
         registry: CollectorRegistry,
         require_current: Callable[[], None],
     ) -> None:
+        self._sources = sources
         self._require_current = require_current
         self._kept, self._changes, self._work = kept, changes, work
         text = "When the first file of this custodian's collateral expires, unix seconds."
@@ -58,4 +61,5 @@ class CollateralService(CollateralKeeperServicer):
     def _signers(self) -> tuple[InForce | None, list[Roster]]:
         # The coordinator could cut this custodian off from a new appointment.
         self._require_current()
-        return decided_appointment(self._changes), self._changes.later_rosters()
+        _, *later = self._sources.roster_views().each(lambda view: view.roster)
+        return decided_appointment(self._changes), later

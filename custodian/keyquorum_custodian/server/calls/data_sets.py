@@ -5,14 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.datasets.sealing_key import endorse, require_sealable
+from keyquorum_core.datasets.sealing_key import endorse
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
-from keyquorum_core.quorum import Quorum
-from keyquorum_custodian.keys.epochs import HeldEpoch
-from keyquorum_custodian.keys.from_token import TokenNeeded
-from keyquorum_custodian.keys.sealing_keys import end_date, sealing_keys
+from keyquorum_custodian.decide.records import Held
+from keyquorum_custodian.decide.release.new_data import for_new_data, permit_endorsement
+from keyquorum_custodian.keys.seeds import public_keys
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Work
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -31,18 +30,12 @@ class DataSetCalls:
     async def Endorse(self, request: pb.EndorseRequest, context: _Context) -> pb.EndorseResponse:
         node, quorum = self._node, self._node.roster.quorum_of()
         epoch = _for_new_data(node, request)
-        not_after = end_date(epoch, int(node.clock()))
-        require_sealable(quorum, epoch.suite)
         row = node.keystore.epoch(epoch.key_id, epoch.epoch)
         if row is None:
             raise UnavailableError(Reason.STORAGE, f"key {epoch.key_id} epoch {epoch.epoch} is missing in the keystore")
         certified = (await self._work(peek_certificate, row.certificate)).plan.quorum
-        _require_rule(node, epoch, certified)
-        try:
-            keys = sealing_keys(epoch, {}, keep=False)
-        except TokenNeeded as needed:
-            keys = sealing_keys(epoch, {needed.context: await needed.compute()}, keep=False)
-        publics = [key.public for key in keys.values()]
+        permit = permit_endorsement(node.gate.checks, epoch, certified, int(node.clock()))
+        publics = await public_keys(permit)
         endorsement = await self._work(
             endorse,
             node.keystore.identity(),
@@ -52,46 +45,30 @@ class DataSetCalls:
             custodian=node.config.id,
             key_id=epoch.key_id,
             epoch=epoch.epoch,
-            not_after=not_after,
+            not_after=permit.not_after,
         )
         # The ledger could have brought a new epoch or roster while this call waited.
-        _require_rule(node, _for_new_data(node, request), certified)
+        permit_endorsement(node.gate.checks, _for_new_data(node, request), certified, int(node.clock()))
         return pb.EndorseResponse(endorsement=endorsement, public_keys=publics)
 
     async def RevokeGrant(self, request: pb.RevokeGrantRequest, context: _Context) -> pb.GrantReceipt:
         node, changes = self._node, self._node.changes
         if changes.cluster_id:
             _check_as_withdrawal(node, GrantRevocation.peek(request.revocation))
-        revocation = node.gate.revoked_grants.add(request.revocation, int(node.clock()))
+        revocation = node.revoked_grants.add(request.revocation, int(node.clock()))
         # A later custodian knows only the revocations in the ledger, so a receipt must not promise more.
         if changes.cluster_id and not changes.decided(revoked(revocation.owner, revocation.grant_id, listed=True)):
             raise UnavailableError(Reason.LEDGER_UNWITNESSED, "the revocation is stored, but not decided yet")
         return pb.GrantReceipt(receipt=await self._work(revocation.receipt, self._node.keystore.identity()))
 
 
-def _for_new_data(node: Node, request: pb.EndorseRequest) -> HeldEpoch:
+def _for_new_data(node: Node, request: pb.EndorseRequest) -> Held:
     node.restore_state.require_proved()
     node.reader.require_current(int(node.clock()))  # the epoch could have been retired
-    node.gate.require_roster()  # the next one could remove a holder of its seeds
-    node.restore_state.require_served(request.key_id, request.epoch)
-    epoch = node.epochs.active(request.key_id, request.epoch)
-    # Its file would have the right fingerprint, and the coordinator may erase a canary at any time.
-    if epoch.policy.canary:
-        raise RefusedError(Reason.CANARY, "no data can be sealed to a canary key", next_step="Use another key.")
-    epoch.require_active()
+    epoch = for_new_data(node.gate.checks, request.key_id, request.epoch, int(node.clock()))
     # An owner who seals with a fingerprint does not ask which epoch is the newest.
     node.older_epochs.require_confirmed(epoch)
     return epoch
-
-
-def _require_rule(node: Node, epoch: HeldEpoch, certified: Quorum) -> None:
-    # New data could be sealed to seeds that a removed custodian has.
-    if any(each.quorum_of() != certified for each in (node.roster, *node.changes.later_rosters())):
-        raise RefusedError(
-            Reason.QUORUM_RULE,
-            "the key has another committee or quorum rule than the roster",
-            next_step=f"Ask an operator to renew the key: keyquorum key rotate {epoch.key_id} --fresh",
-        )
 
 
 def _check_as_withdrawal(node: Node, claimed: GrantRevocation) -> None:

@@ -14,12 +14,12 @@ from typing import Final
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.release.protocol import Answer, Leaf
-from keyquorum_custodian.keys.from_token import Computed, TokenNeeded
-from keyquorum_custodian.ledger.witness import CheckpointUpdate, CosignedNote, Inclusion, Tail
+from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, FirstLeaf, Inclusion
+from keyquorum_custodian.keys.seeds import Computed, TokenNeeded
+from keyquorum_custodian.ledger.witness import CheckpointUpdate, CosignedNote, Tail
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.release.gate import ReleaseRequest
-from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, FirstLeaf
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime import tracing

@@ -8,7 +8,6 @@ from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.changes.statement import MAX_ASKED, MAX_OWNERS, Question, Statement
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.server.calls.subjects import subjects
 
 __all__ = ["state"]
@@ -67,8 +66,7 @@ def state(node: Node, question: Question) -> Statement:
 
 
 def _passed_on(node: Node, question: Question) -> str:
-    rights = Rights(node.changes, node.gate.revoked_grants)
-    return rights.passed_on(question.owner, question.topics, node.control, node.withdrawn.current())
+    return node.gate.checks.rights.passed_on(question.owner, question.topics, node.withdrawn.current())
 
 
 def _owner(node: Node, name: str) -> tuple[str, tuple[str, ...]]:

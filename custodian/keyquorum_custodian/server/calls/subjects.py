@@ -56,11 +56,11 @@ def _workers(node: Node, text: str) -> Iterator[Known]:
 
 def _versions(node: Node, kind: BulletinKind[T]) -> Iterator[T]:
     # In a replaced document, a name can mean another machine or image. A lift would bring that one back.
-    is_replaced = node.bulletins.decided_place(kind) is not None
-    if not is_replaced and (accepted := node.bulletins.last(kind)) is not None:
-        yield accepted
+    versions = node.bulletins.known(kind)
+    if versions.decided_upcoming is None and versions.last is not None:
+        yield versions.last.value
     # The coordinator could ask only custodians whose review is late, and so have a replaced chip or image revoked.
-    yield from (each.value for each in node.bulletins.upcoming(kind))
+    yield from (each.value for each in versions.upcoming)
 
 
 def _hardware(node: Node, text: str) -> Iterator[Known]:

@@ -23,7 +23,7 @@ import keyquorum_custodian.cli
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_custodian.release import gate
+from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_local.cluster import Cluster
 from keyquorum_runtime.rpc.guard import Guard
@@ -237,7 +237,7 @@ async def _wait_while(condition: Callable[[], object], end: float) -> None:
 def run_liar(folder: str) -> None:
     liar = _LyingCustodian(Script(Path(folder)))
     _around(Windows, "__init__", liar.learn_identity)
-    _around(gate, "seal", liar.seal)
+    _around(seeds, "seal", liar.seal)
     _around(Guard, "_guarded", liar.handler)
     keyquorum_custodian.cli.main()
 

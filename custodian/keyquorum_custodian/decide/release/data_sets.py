@@ -1,46 +1,42 @@
-"""The gate's checks of the data sets in a request (docs/spec/data-set.md).
+"""The checks of the data sets in a request (docs/spec/data-set.md).
 
-:func:`read_data` checks what follows from the signed bytes alone, so its result can be kept. :class:`DataSets` checks
-the rest for every request. The owner of a job knows the job's key, so it never gets parts of the job's data.
+Invariants:
+
+- Without a grant, a data set opens only for the identity that has sealed it, or for that identity's heir.
+- With a grant, it opens only for the grantee's jobs that fit the grant, unless the grant allows decryption. The grant's
+  signer could open the data itself.
+- The owner of a job knows the job's key, so only the job's worker gets parts of the job's data.
+- :func:`read_data` checks only what follows from signed bytes, so its result can be cached.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from keyquorum_core.cache import Cache
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant, needs_grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest, job_inputs
+from keyquorum_core.datasets.parts import DataInput, inputs_digest, job_inputs
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import DATA_PURPOSE, Manifest, sealed_for
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.revocations import Revocations
-from keyquorum_custodian.keys.data_epochs import DataEpochs
-from keyquorum_custodian.keys.epochs import HeldEpoch
-from keyquorum_custodian.keys.from_token import Computed
-from keyquorum_custodian.keys.sealing_keys import open_parts
-from keyquorum_custodian.release.leaf import LEAF_SKEW
-from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.names import Names
+from keyquorum_custodian.decide.permits import Data
+from keyquorum_custodian.decide.release.leaf import LEAF_SKEW
+from keyquorum_custodian.decide.release.own import DataEpochs
+from keyquorum_custodian.decide.release.rights import Rights, require_sealer
 
-__all__ = ["NO_DATA", "Data", "DataSets", "OpenedKeys"]
+__all__ = ["NO_DATA", "DataSets", "OpenedKeys", "read_data"]
 
 _KEPT: Final = 32
 _ANY_JOB: Final = "0" * 64  # release 0.2 did not say for which job it sealed a key
-
-
-@dataclass(frozen=True, slots=True)
-class Data:
-    """The verified data sets of a request, each with its grant. ``digest`` is that of their exact bytes."""
-
-    digest: bytes
-    sets: tuple[tuple[DataSetHeader, Grant | None], ...]
 
 
 NO_DATA: Final = Data(b"", ())
@@ -50,7 +46,7 @@ def read_data(
     signed: Manifest | KeyRequest, inputs: Sequence[DataInput]
 ) -> tuple[tuple[DataSetHeader, Grant | None], ...]:
     """Verify the headers and grants for an owner's key request, or for a job's worker. Data without a grant may still
-    be that of another identity with the same name; :meth:`DataSets.require_own` checks that."""
+    be that of another identity with the same name; :meth:`DataSets.require_user` checks that."""
     if isinstance(signed, KeyRequest):
         return (_read_for_owner(signed, inputs),)
     sets: list[tuple[DataSetHeader, Grant | None]] = []
@@ -141,11 +137,11 @@ def _require(reason: Reason, what: str, *, expected: object, actual: object) -> 
 
 
 class DataSets:
-    """Checks and opens data sets for one gate. Use it from one thread only."""
+    """Checks what can change between two requests."""
 
     def __init__(self, control: Control, epochs: DataEpochs, rights: Rights) -> None:
         self._control = control
-        self._epochs = epochs
+        self.epochs = epochs
         self._rights = rights
         self._read: Cache[bytes, Data] = Cache(_KEPT)
 
@@ -165,64 +161,55 @@ class DataSets:
         data = self._read.get(subject + digest)
         if data is None:
             data = self._read[subject + digest] = Data(digest, read_data(signed, inputs))
-        self.require_own(signed, data)
+        self.require_user(signed.owner_identity, data)
         return data
 
-    def require_own(self, signed: Manifest | KeyRequest, data: Data) -> None:
-        """The identity in ``signed`` has sealed or inherited each data set that comes without a grant. No grant
-        names it if it is retired."""
-        self.require_user(signed.owner_identity, data)
-
     def require_user(self, user: PublicIdentity, data: Data) -> None:
-        """As :meth:`require_own`, for this identity."""
+        """This identity has sealed or inherited each data set that comes without a grant. No grant names it if it is
+        retired."""
         for header, grant in data.sets:
             if grant is None and header.description.owner_identity != user:
+                transfer = f"the transfer of {header.description.owner}"
                 # A later owner can get the same name.
-                self._require_inherited(header, user)
+                self._control.require(partial(self._require_inherited, header=header, user=user), right=transfer)
             # A service outlasts its signer. It would pass the data to an heir that the data's owner has not chosen.
             if grant is not None and grant.to_identity and self._control.is_retired(user):
                 message = f"grant {grant.id} is for an earlier identity of {grant.to}"
                 step = f"Ask {header.description.owner} for a new grant. Then run `keyquorum service update DIR`."
                 raise RefusedError(Reason.GRANT, message, next_step=step)
 
-    def _require_inherited(self, header: DataSetHeader, user: PublicIdentity) -> None:
-        about, epoch = header.description, self._epochs.in_use(header)
-        self._control.require_inherited(about.owner, about.owner_identity, user, epoch)
-
     def check(self, data: Data, revocations: Revocations, now: int) -> None:
         """Each data set is from a known owner who is not revoked, its epoch is in use, and its grant is in force."""
         for header, grant in data.sets:
-            about = header.description
-            # Anyone can make a header with its own keys and a known owner's name.
-            self._control.require_owner(about.owner, about.owner_identity, revocations)
-            if about.layout != "job" and not self._control.may_seal(about.owner, about.owner_identity, header.signer):
-                # Anyone can sign a header in a team's name, and so give its members false data.
-                self._rights.require_sealer(header)
-            # The data's epoch can differ from the job's. It must not be opened while it is being destroyed.
-            self._epochs.in_use(header)  # check
+            self._control.require(partial(self._check_owner, header=header, grant=grant, revocations=revocations))
             if grant is not None:
-                signer = grant.signer or about.owner_identity
-                # Anyone can sign a grant in its own name, and an heir could grant what it may not open.
-                self._require_inherited(header, signer)
-                # A thief of the data owner's key could write grants.
-                self._control.require_signature(about.owner, signer, revocations)
-                # The results would be encrypted to someone who has left.
-                if grant.review_outputs and self._control.is_retired(signer):
-                    message = f"grant {grant.id} has the results reviewed by an identity that is retired"
-                    raise RefusedError(Reason.GRANT, message, next_step=f"Ask {about.owner} to create it again.")
-                if self._control.is_retired(about.owner_identity):
-                    # A transfer could bring back what the name's owner has ended before it inherited.
-                    self._rights.require_grant_passed_on(header, grant, self._control)
                 # A grantee could go on using a grant that has ended.
                 self._rights.require_grant(header, grant, now)
 
-    def open(self, data: Data, computed: Computed | None) -> bytes:
-        """This custodian's parts, to append to its share. SECRET. Raises ``UNSEAL`` and :class:`TokenNeeded`."""
-        if not data.sets:
-            return b""
-        epochs = ((self._epochs.in_use(header), header) for header, _ in data.sets)
-        parts = [open_parts(each, header, computed) if isinstance(each, HeldEpoch) else {} for each, header in epochs]
-        return encode_parts(data.digest, parts)
+    def _check_owner(self, names: Names, header: DataSetHeader, grant: Grant | None, revocations: Revocations) -> None:
+        about = header.description
+        # Anyone can make a header with its own keys and a known owner's name.
+        names.require_owner(about.owner, about.owner_identity, revocations)
+        if about.layout != "job" and not names.may_seal(about.owner, about.owner_identity, header.signer):
+            # Anyone can sign a header in a team's name, and so give its members false data.
+            require_sealer(names.view, header)
+        # The data's epoch can differ from the job's. It must not be opened while it is being destroyed.
+        self.epochs.in_use(header)  # check
+        if grant is None:
+            return
+        signer = grant.signer or about.owner_identity
+        # Anyone can sign a grant in its own name, and an heir could grant what it may not open.
+        self._require_inherited(names, header, signer)
+        # A thief of the data owner's key could write grants.
+        names.require_signature(about.owner, signer, revocations)
+        # The results would be encrypted to someone who has left.
+        if grant.review_outputs and names.is_retired(signer):
+            message = f"grant {grant.id} has the results reviewed by an identity that is retired"
+            raise RefusedError(Reason.GRANT, message, next_step=f"Ask {about.owner} to create it again.")
+
+    def _require_inherited(self, names: Names, header: DataSetHeader, user: PublicIdentity) -> None:
+        about = header.description
+        names.require_inherited(about.owner, about.owner_identity, user, self.epochs.in_use(header))
 
 
 class OpenedKeys:

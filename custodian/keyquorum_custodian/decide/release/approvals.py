@@ -1,4 +1,10 @@
-"""Counts the people who have approved a release, by their changes in the ledger (docs/spec/approval.md)."""
+"""Counts the people who have approved a release, by their changes in the ledger (docs/spec/approval.md).
+
+Invariants:
+
+- Only a person's last approval of a scope counts, once it is decided, and until it ends or is taken back.
+- Each identity counts once. The asker and the owner never count, under any name.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +12,12 @@ from collections import defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from keyquorum_core.changes.approvals import APPROVED, REFUSED, Approval, Asker, approved
+from keyquorum_core.changes.approvals import Approval, Asker, approved
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.facts import Approvals, JobFacts
 from keyquorum_core.revocations import Revocations
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.decide.views import View
 
 __all__ = ["Approvers"]
 
@@ -20,7 +26,6 @@ __all__ = ["Approvers"]
 class Approvers:
     """The approvals for one request. ``identity_of`` returns an owner's own identity, or raises an error."""
 
-    changes: Changes
     identity_of: Callable[[str], PublicIdentity]
     revocations: Revocations
     asker: Asker
@@ -28,9 +33,9 @@ class Approvers:
     payload_sha256: str
     now: int
 
-    def among(self, job: JobFacts, people: Collection[str]) -> tuple[frozenset[str], list[Approvals]]:
+    def among(self, view: View, job: JobFacts, people: Collection[str]) -> tuple[frozenset[str], list[Approvals]]:
         """Those of these people whom a refusal may tell the caller to ask, and the approvals so far."""
-        return frozenset(name for name in people if not self._is_asking(name)), self.find(job, people)
+        return frozenset(name for name in people if not self._is_asking(name)), self.find(view, job, people)
 
     def _is_asking(self, name: str) -> bool:
         try:
@@ -38,7 +43,7 @@ class Approvers:
         except KeyquorumError:
             return False
 
-    def find(self, job: JobFacts, people: Collection[str]) -> list[Approvals]:
+    def find(self, view: View, job: JobFacts, people: Collection[str]) -> list[Approvals]:
         """The approvals of these people, in one group for each reason."""
         scopes = self.asker.for_document(self.payload_sha256), self.asker.for_period(job.key, job.classification)
         by_reason: dict[str, dict[str, str]] = defaultdict(dict)
@@ -46,7 +51,7 @@ class Approvers:
             if (identity := self._approver(name)) is None:
                 continue
             for scope in scopes:
-                if (approval := self._in_force(name, identity, scope)) is not None:
+                if (approval := self._in_force(view, name, identity, scope)) is not None:
                     # One person could be a member under two names.
                     by_reason[approval.reason].setdefault(identity.fingerprint, name)
         return [Approvals(tuple(names.values()), reason) for reason, names in sorted(by_reason.items())]
@@ -63,10 +68,12 @@ class Approvers:
             return None
         return identity
 
-    def _in_force(self, name: str, identity: PublicIdentity, scope: str) -> Approval | None:
-        # An approval in a fork could open a key, and then vanish from the ledger.
-        mark = self.changes.decided(approved(identity, scope))
+    def _in_force(self, view: View, name: str, identity: PublicIdentity, scope: str) -> Approval | None:
+        mark = view.entry(approved(identity, scope))
         if mark is None:
+            return None
+        # An approval in a fork could open a key, and then vanish from the ledger.
+        if not view.is_decided(mark):  # check
             return None
         approval = Approval.of(mark.content)
         # An approval under one name must not count for another name with the same keys.
@@ -76,26 +83,6 @@ class Approvers:
         if self.now >= approval.not_after:  # check
             return None
         # The approver may have taken it back.
-        if any(each.means.startswith(REFUSED) for each in self.changes.restricting(approval.topic)):  # check
-            return None
-        # The coordinator could keep the next approval undecided, so that its refusal would end nothing.
-        if self._is_successor_refused(approval, mark.index):  # check
-            return None
-        # A continuation could leave out the shorter approval that has replaced it.
-        kept = self.changes.kept(approval.topic.tag, self.changes.decided_size)
-        # Redundant: the check above sees a kept refusal. A kept replacement also sets the mark of the check below.
-        if any(each.means != APPROVED for each in kept):  # check
-            return None
-        # It could also leave out the approval that has made this withheld one void.
-        if self.changes.kept(approved(identity, scope).tag, self.changes.decided_size):  # check
+        if not view.value(approval.topic).is_approved:  # check
             return None
         return approval
-
-    def _is_successor_refused(self, approval: Approval, leaf: int) -> bool:
-        """Whether its signer has approved the same scope again after this leaf, and has taken that back."""
-        while (later := self.changes.after(approval.follows.tag, leaf)) is not None:
-            decisions = self.changes.restricting(Approval.of(later.content).topic)
-            if any(each.means.startswith(REFUSED) for each in decisions):
-                return True
-            leaf = later.index
-        return False

@@ -1,6 +1,10 @@
-"""Checks a plan for a new epoch: its number, the epoch it follows, and the operators who signed it.
+"""The checks of a plan for a new epoch: its number, the epoch that it follows, and the operators who signed it.
 
-The custodian makes these checks when the ceremony is proposed, and again before each later step.
+Invariants:
+
+- A custodian signs at most one certificate for each number of a key.
+- A new epoch follows the highest one of all views. Only the operators' threshold can order another predecessor.
+- One operator can order an epoch only if it is proven to be no weaker than the one before it.
 """
 
 from __future__ import annotations
@@ -19,22 +23,22 @@ from keyquorum_core.ceremony.plan import (
     check_plan,
 )
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.statement import MAX_ATTACHED
 from keyquorum_core.crypto.hpke import suite_available
-from keyquorum_core.encoding.names import MAX_EPOCHS, MAX_INTEGER
+from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_key
-from keyquorum_custodian.ceremonies.context import CeremonySeat
-from keyquorum_custodian.keystore.records import ACTIVE, EpochRow
+from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.records import ACTIVE, EpochRow
 
 __all__ = ["check_making", "stale"]
 
 _LISTED_BYTES = 200  # more than one epoch takes in a signed list
 
 
-async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+async def check_making(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     """Check a plan that the operators ``signers`` ordered. Raises ``CEREMONY``, ``UNSUPPORTED``, ``EXISTS``,
     ``KEY_STATE``, ``STATE``, ``CANARY``, ``QUOTA``, ``QUORUM_RULE`` or ``SIGNATURE_MISSING``."""
     check_plan(plan, cluster=seat.roster.cluster, roster_digest=seat.roster_digest, quorum=seat.quorum)
@@ -71,15 +75,14 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
     _check_room(seat, plan, signers)
 
 
-def _last_entered(seat: CeremonySeat, key_id: str) -> InForce | None:
-    """The key's highest certificate that is kept from a lost log, or else its newest one in the log."""
+def _last_entered(seat: Seat, key_id: str) -> InForce | None:
+    """The key's highest certificate in any view. A plan could follow a lower one, and return to its weaker policy."""
     topic = key_topic(key_id)
-    # After several continuations, a plan could follow an older kept one, and return to its weaker policy.
-    kept = seat.changes.kept(topic.tag, MAX_INTEGER)
-    return max(kept, key=lambda each: Span.parse(each.means).last, default=seat.changes.newest(topic))
+    entries = seat.sources.views().each(lambda view: view.entry(topic))
+    return max(entries, key=lambda each: topic.read(each).last)
 
 
-def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+def _check_room(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     if len(signers) >= seat.roster.operator_threshold:
         return
     tenths = 5 if plan.policy.canary else 9
@@ -95,7 +98,7 @@ def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) 
         )
     most = MAX_EPOCHS * tenths // 10
     # A drill can make this custodian lose an epoch, and a repair can bring it back later.
-    count = max(seat.keystore.epoch_count(), seat.changes.certificate_count())
+    count = max(seat.keystore.epoch_count(), seat.sources.log.certificate_count())
     # The coordinator could withhold one certificate of each key, and leave this custodian out of some of them.
     count += 2 * seat.keystore.unfinished_keys()
     # The coordinator may rotate a canary at will, and one operator any key. No backup could then hold all epochs.
@@ -109,7 +112,7 @@ def _check_room(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) 
         )
 
 
-def _check_number(seat: CeremonySeat, plan: CeremonyPlan, newest: EpochRow | None) -> None:
+def _check_number(seat: Seat, plan: CeremonyPlan, newest: EpochRow | None) -> None:
     """Raise ``EXISTS`` if another ceremony is using this epoch number, or if this custodian signed a certificate for
     this or a later number."""
     store = seat.keystore
@@ -145,7 +148,7 @@ def _check_number(seat: CeremonySeat, plan: CeremonyPlan, newest: EpochRow | Non
         )
 
 
-def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+def _check_skipped(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     own = seat.keystore.newest_epoch(plan.key_id)
     # A new custodian knows the key's numbers only from the ledger.
     real = max(0 if own is None else own.epoch, seat.newest_number(plan.key_id))
@@ -174,7 +177,7 @@ def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence[str
 
 
 def _check_follows(
-    seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate, newest: EpochRow | None, signers: Sequence[str]
+    seat: Seat, plan: CeremonyPlan, before: EpochCertificate, newest: EpochRow | None, signers: Sequence[str]
 ) -> None:
     """Check that the plan names ``before``, the key's newest epoch, and that the new epoch may follow it.
     ``newest`` is the newest one that this custodian has."""
@@ -209,9 +212,7 @@ def _check_follows(
         _check_rotates(seat, plan, before.plan, held)
 
 
-def _follows_the_ledger(
-    seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate, signers: Sequence[str]
-) -> bool:
+def _follows_the_ledger(seat: Seat, plan: CeremonyPlan, before: EpochCertificate, signers: Sequence[str]) -> bool:
     """Whether the plan makes a fresh epoch after the only one that the ledger accepts, which is not ``before``."""
     if plan.kind is not Kind.GENERATE:
         return False
@@ -221,31 +222,29 @@ def _follows_the_ledger(
     return _replaces_imported(seat, plan, before) or _replaces_left_out(seat, plan)
 
 
-def _replaces_left_out(seat: CeremonySeat, plan: CeremonyPlan) -> bool:
-    """Whether this custodian keeps a certificate that a new log lacks, and the plan follows that log's newest epoch.
-    The certificate is void under the new roster, so the key could otherwise never have another epoch."""
-    changes, topic = seat.changes, key_topic(plan.key_id)
-    kept = _last_entered(seat, plan.key_id)
-    if kept is None or changes.index_of(kept.digest) is not None:
+def _replaces_left_out(seat: Seat, plan: CeremonyPlan) -> bool:
+    """Whether the log lacks the key's highest certificate, and the plan follows the log's newest epoch. That
+    certificate is void under the new roster, so the key could otherwise never have another epoch."""
+    view = seat.sources.views().newest
+    highest = _last_entered(seat, plan.key_id)
+    if highest is None or view.log.index_of(highest.digest) is not None:
         return False
-    if (in_log := changes.at(topic.tag, MAX_INTEGER)) is not None:
+    if (in_log := view.entry(key_topic(plan.key_id))) is not None:
         return in_log.digest == plan.certificate
-    imported = changes.at(old_key(plan.key_id).tag, MAX_INTEGER)
-    return imported is not None and imported.means.endswith(f"/{plan.certificate}")
+    return view.value(old_key(plan.key_id)).certificate == plan.certificate != ""
 
 
-def _replaces_imported(seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate) -> bool:
+def _replaces_imported(seat: Seat, plan: CeremonyPlan, before: EpochCertificate) -> bool:
     """Whether the plan follows the imported epoch, which this custodian lacks. A repair is impossible if that epoch is
     destroyed or lost."""
-    imports = seat.changes.restricting(old_key(plan.key_id))
-    if not imports or not plan.certificate:
-        return False
+    topic = old_key(plan.key_id)
+    views = seat.sources.views()
     # The ledger takes only a successor of its own import. A liar's list in a lost fork must not forbid that one.
-    number, _, digest = imports[0].means.partition("/")
-    return digest == plan.certificate and before.plan.epoch <= int(number)
+    imported = topic.read(views.newest.entry(topic) or next(iter(views.lost(topic)), None))
+    return imported.certificate == plan.certificate != "" and before.plan.epoch <= imported.epoch
 
 
-def _check_signers(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan, signers: Sequence[str]) -> None:
+def _check_signers(seat: Seat, plan: CeremonyPlan, before: CeremonyPlan, signers: Sequence[str]) -> None:
     """One operator can order an epoch. A change that is not proven harmless needs the operators' threshold."""
     changed = needs_threshold(before, plan) if plan.ordered_by is OrderedBy.OPERATORS else ()
     needed = seat.roster.operator_threshold
@@ -260,7 +259,7 @@ def _check_signers(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan,
         )
 
 
-def _check_rotates(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan, newest: EpochRow) -> None:
+def _check_rotates(seat: Seat, plan: CeremonyPlan, before: CeremonyPlan, newest: EpochRow) -> None:
     # A rotation needs the seeds of the epoch before it.
     if newest.state != ACTIVE:
         raise StateError(
@@ -292,7 +291,7 @@ def _check_rotates(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan,
     check_order(plan, before, seat.now(), activated_at=before.created_at, retired_at=newest.retired_at)
 
 
-def stale(seat: CeremonySeat, plan: CeremonyPlan) -> StateError:
+def stale(seat: Seat, plan: CeremonyPlan) -> StateError:
     """The error for a plan that names a newer epoch than this custodian has."""
     newest = seat.keystore.newest_epoch(plan.key_id)
     return StateError(

@@ -1,4 +1,7 @@
-"""Limits the releases per owner in a sliding window of one hour. Each custodian counts only its own releases."""
+"""Limits the releases per owner in a sliding window of one hour.
+
+Invariant: each custodian counts only its own releases, each leaf once, however many views there are.
+"""
 
 from __future__ import annotations
 

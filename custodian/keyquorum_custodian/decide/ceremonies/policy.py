@@ -1,5 +1,6 @@
-"""Asks this custodian's own Cedar policies about ceremonies. It takes no part in a ceremony that they deny, even if
-operators signed and approved it.
+"""Asks this custodian's own Cedar policies about ceremonies.
+
+Invariant: it takes no part in a ceremony that they deny, even if operators signed and approved it.
 
 The policies decide about these actions:
 
@@ -13,42 +14,23 @@ They are not asked about a key's first epoch or about a repair: neither ends an 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Protocol
 
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, Kind
 from keyquorum_core.operators.roster import RosterCustodian
-from keyquorum_core.policy.facts import Entity, custodian_entity
-from keyquorum_custodian.ceremonies.context import CeremonySeat
-from keyquorum_custodian.keystore.records import EpochRow
+from keyquorum_core.policy.facts import custodian_entity
+from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.records import EpochRow
+from keyquorum_custodian.decide.release.policy import Policies
 
-__all__ = ["CeremonyPolicy", "OwnPolicy"]
-
-
-class CeremonyPolicy(Protocol):
-    """The policy engine. Its methods raise ``POLICY`` if the policies do not permit the action. See
-    :class:`PolicySeat`."""
-
-    def check_ceremony(
-        self,
-        action: str,
-        key_id: str,
-        epoch: int,
-        age_seconds: int,
-        operators: Iterable[str],
-        *,
-        scheduled: bool = False,
-    ) -> object: ...
-
-    def check_enrolment(self, enrolled: Entity, cluster: str, operators: Iterable[str]) -> object: ...
+__all__ = ["OwnPolicy"]
 
 
 class OwnPolicy:
-    """Checks plans against this custodian's policies, when a ceremony is proposed and again before each new step. Used
-    from the keystore's thread."""
+    """Checks plans against this custodian's policies, when a ceremony is proposed and again before each new step."""
 
-    def __init__(self, policy: CeremonyPolicy, seat: CeremonySeat) -> None:
+    def __init__(self, policy: Policies, seat: Seat) -> None:
         self._policy = policy
         self._seat = seat
 
@@ -83,7 +65,7 @@ class OwnPolicy:
             return followed
         return self._certificate(seat.keystore.epoch_before(plan.key_id, plan.epoch))
 
-    def _policy_in_force(self) -> CeremonyPolicy:
+    def _policy_in_force(self) -> Policies:
         # The coordinator could withhold the successor of a revoked policy that permits too much.
         self._seat.require_policy()
         return self._policy

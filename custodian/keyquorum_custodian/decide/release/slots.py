@@ -1,4 +1,7 @@
-"""The gate's checks of a request for slots (docs/spec/small-ciphertext.md)."""
+"""The checks of a request for slots (docs/spec/small-ciphertext.md).
+
+Invariant: no slot is opened under an epoch below its owner's limit. An heir without a limit of its own has the giver's.
+"""
 
 from __future__ import annotations
 
@@ -7,24 +10,23 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.slots import require_room
-from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.decide.owners.names import Names
+from keyquorum_custodian.decide.views import View
 
 __all__ = ["check_slots"]
 
 
-def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Control, *, with_data: bool) -> None:
+def check_slots(names: Names, request: KeyRequest, seeds: int, *, with_data: bool) -> None:
     """For a custodian with this many seeds. Raises ``UNSUPPORTED``, ``TOO_LARGE``, ``DIGEST`` or ``EPOCH``."""
     # Without the ledger's say, this custodian cannot know the oldest epoch that the owner allows.
-    if not changes.cluster_id:
+    if not names.view.log.cluster_id:
         raise RefusedError(Reason.UNSUPPORTED, "slots need a roster that names an oldest release")
     require_room(seeds, request.slot_count)
     # A right to use slots must not open a data set with the same name.
     if with_data:
         raise RefusedError(Reason.DIGEST, "a request for slots opens no data set")
-    # An heir without a limit of its own keeps the giver's, also after the recovery of another identity.
-    chains = control.earlier_by_chain(request.owner, request.owner_identity.fingerprint) or [[]]
-    oldest = max(_oldest(request, [request.owner_identity, *each], changes) for each in chains)
+    chains = names.chains(request.owner, request.owner_identity.fingerprint) or [[]]
+    oldest = max(_oldest(names.view, request, [request.owner_identity, *each]) for each in chains)
     # A thief of old ciphertexts could have them opened after their owner has moved on.
     if request.epoch < oldest:
         raise RefusedError(
@@ -36,13 +38,7 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
         )
 
 
-def _oldest(request: KeyRequest, holders: list[PublicIdentity], changes: Changes) -> int:
-    """The highest limit of these identities, up to the first one that has a decided limit. 0 without a limit."""
-    limits = [0]
-    for holder in holders:
-        topic = cipher_topic(holder, request.owner, request.key_id, request.name)
-        limits += (int(each.means) for each in changes.restricting(topic))
-        # A higher limit counts from its leaf on. A lower one must be decided, because a fork could open old data.
-        if (decided := changes.decided(topic)) is not None:
-            return max(int(decided.means), *limits)
-    return max(limits)
+def _oldest(view: View, request: KeyRequest, holders: list[PublicIdentity]) -> int:
+    """The limit of the first of these identities that has one, or 0."""
+    limits = (view.value(cipher_topic(each, request.owner, request.key_id, request.name)) for each in holders)
+    return next(filter(None, limits), 0)

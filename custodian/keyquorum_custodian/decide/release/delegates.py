@@ -1,4 +1,11 @@
-"""The gate's checks of requests that a delegate has signed in its owner's place (docs/spec/delegations.md)."""
+"""The checks of a request that a delegate has signed in its owner's place (docs/spec/delegations.md).
+
+Invariants:
+
+- Every view has the same delegation in the owner's list, and none has its end.
+- A person is also a member of the cluster, with these keys. A workload has a token that the issuer's keys verify.
+- A delegate gets no more than its delegation names, also by way of a job.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from keyquorum_core.changes import delegations
-from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, in_ledger, no_delegation
+from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, no_delegation
 from keyquorum_core.changes.owner_value import from_lost_history
 from keyquorum_core.changes.owners import ended
 from keyquorum_core.changes.topics import Topic
@@ -20,9 +27,8 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
 from keyquorum_core.workloads import ISSUERS, Issuers, audience, custodian_audience, read_token, sealing_info
-from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.trust.bulletins import Bulletins
-from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.views import View
 
 __all__ = ["Delegates", "require_allowed"]
 
@@ -32,18 +38,10 @@ _NO_ISSUERS: Final = Issuers({})
 class Delegates:
     """Decides who may act for an owner. ``own_key`` returns the key to which workloads seal tokens."""
 
-    def __init__(
-        self,
-        custodian_id: str,
-        changes: Changes,
-        control: Control,
-        bulletins: Bulletins,
-        own_key: Callable[[], RecipientKey],
-    ) -> None:
+    def __init__(self, custodian_id: str, control: Control, own_key: Callable[[], RecipientKey]) -> None:
         self._id = custodian_id
-        self._changes = changes
         self._control = control
-        self._bulletins = bulletins
+        self._sources = control.sources
         self._own_key = own_key
 
     def require(self, signed: Manifest | KeyRequest, delegate: Delegate, revoked: Revocations, now: int) -> Delegation:
@@ -51,25 +49,17 @@ class Delegates:
 
         Raises ``DELEGATION``, ``EXPIRED``, ``LEDGER_UNWITNESSED``, ``UNKNOWN_OWNER``, ``REVOKED`` and ``TOKEN``.
         """
-        found = in_ledger(self._changes, signed.owner, signed.owner_identity, delegate.name)
-        # A continuation could leave out its withdrawal.
-        if self._changes.has(ended(signed.owner_identity, found.id)):
-            raise no_delegation(signed.owner, delegate.name)
+        views = self._sources.views()
         topic = delegations_topic(signed.owner, signed.owner_identity)
-        # Continuations could lose several lists, of which only a later one has the removal.
-        if any(Delegations.of(each.content).find(delegate.name) != found for each in self._changes.restricting(topic)):
+        found = _in_list(views.newest, topic, delegate.name)
+        # Anyone can name any owner, and a member who has left still has its keys.
+        if found is None:
             raise no_delegation(signed.owner, delegate.name)
-        decided = self._changes.decided(topic)
-        # Keys that left in a fork of the ledger would not come back when the fork ends.
-        if decided is None or Delegations.of(decided.content).find(delegate.name) != found:
-            raise RefusedError(
-                Reason.LEDGER_UNWITNESSED,
-                f"too few custodians or witnesses have cosigned the delegation to {delegate.name}",
-                next_step="It starts when a deciding set has. See who is missing with `keyquorum cluster status`.",
-            )
+        views.require(lambda view: _require_same(view, signed, found), right=f"the delegation to {delegate.name}")
+        log = self._sources.log
         # Its removal could be in the part of the ledger that was lost.
-        if self._changes.lost_before and self._was_listed_before_loss(topic, found):
-            raise from_lost_history(f"the delegation to {delegate.name}", signed.owner, self._changes.lost_before)
+        if log.lost_before and _was_listed_before_loss(views.newest, topic, found):
+            raise from_lost_history(f"the delegation to {delegate.name}", signed.owner, log.lost_before)
         found.require_delegate(delegate, now)
         # A thief of a member's key could go on in the name of the member's teams.
         revoked.require_standing("owner", delegate.identity.fingerprint)
@@ -80,27 +70,22 @@ class Delegates:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"this custodian knows another identity as {delegate.name}")
         return found
 
-    def _was_listed_before_loss(self, topic: Topic, delegation: Delegation) -> bool:
-        """A delegation has no date, and each new list repeats the others. So the last list from before counts."""
-        listed = self._changes.newest(topic)
-        while listed is not None and peek_bulletin(listed.content).issued_at >= self._changes.lost_before:
-            listed = self._changes.at(topic.tag, listed.index)
-        return listed is not None and Delegations.of(listed.content).find(delegation.name) == delegation
-
     def _require_token(self, delegation: Delegation, delegate: Delegate, at: int) -> None:
         text, wanted = self._token_of(delegate)
         token = read_token(text)
-        accepted = self._bulletins.find(ISSUERS)
-        issuers = _NO_ISSUERS if accepted is None else accepted.value
-        issuers.get(delegate.issuer).verify(token, wanted, at)
-        for upcoming in self._bulletins.upcoming(ISSUERS):
-            # The removal of a stolen key must not wait for a review, or for a decision that the coordinator delays.
-            upcoming.value.get(delegate.issuer).verify(token, wanted, at)
+
+        def check(view: View) -> None:
+            listed = view.document(ISSUERS)
+            issuers = _NO_ISSUERS if listed is None else listed.value
+            issuers.get(delegate.issuer).verify(token, wanted, at)
+
+        self._sources.views(ISSUERS).require(check)
         delegation.require_claims(token)
 
     def _token_of(self, delegate: Delegate) -> tuple[str, str]:
         """The token for this custodian, and the audience that it must have."""
-        cluster_id, fingerprint = self._changes.cluster_id, delegate.identity.fingerprint
+        cluster_id = self._sources.log.cluster_id
+        fingerprint = delegate.identity.fingerprint
         if delegate.token:
             return delegate.token, audience(cluster_id, fingerprint)
         sealed = next((each.sealed for each in delegate.sealed_tokens if each.custodian == self._id), None)
@@ -113,6 +98,27 @@ class Delegates:
         except RefusedError:
             raise RefusedError(Reason.TOKEN, "the token was sealed for another identity or custodian") from None
         return token.decode("ascii", "replace"), wanted
+
+
+def _in_list(view: View, topic: Topic, name: str) -> Delegation | None:
+    listed = view.entry(topic)
+    return None if listed is None else Delegations.of(listed.content).find(name)
+
+
+def _require_same(view: View, signed: Manifest | KeyRequest, delegation: Delegation) -> None:
+    # A withdrawal ends a delegation that is still listed.
+    if view.has(ended(signed.owner_identity, delegation.id)):
+        raise no_delegation(signed.owner, delegation.name)
+    if _in_list(view, delegations_topic(signed.owner, signed.owner_identity), delegation.name) != delegation:
+        raise no_delegation(signed.owner, delegation.name)
+
+
+def _was_listed_before_loss(view: View, topic: Topic, delegation: Delegation) -> bool:
+    """A delegation has no date, and each new list repeats the others. So the last list from before counts."""
+    listed = view.entry(topic)
+    while listed is not None and peek_bulletin(listed.content).issued_at >= view.log.lost_before:
+        listed = view.before(topic, listed.index)
+    return listed is not None and Delegations.of(listed.content).find(delegation.name) == delegation
 
 
 def _token_time(signed: Manifest | KeyRequest, now: int) -> int:

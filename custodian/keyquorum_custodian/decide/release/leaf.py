@@ -1,4 +1,8 @@
-"""The gate's checks that a release's leaf tells auditors the truth (docs/spec/release.md)."""
+"""Whether a release's leaf tells auditors the truth (docs/spec/release.md).
+
+Invariant: the leaf names this very job, key, epoch, recipient, evidence and data, and has the present time. So no share
+leaves that the public ledger does not show.
+"""
 
 from __future__ import annotations
 

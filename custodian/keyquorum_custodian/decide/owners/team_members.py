@@ -1,15 +1,18 @@
 """Decides whether the signer of a notice, an owner or a person in its team, was a member of the cluster then.
 
-The ledger judges such a change only by the team's own list. A new or restored custodian reads it much later, so the
-operators' list at its leaf counts, not today's.
+Invariants:
+
+- Anyone's notice can keep an epoch. Only that of a member lets one go, and so leads to a consent to its erasure.
+- The views at the notice's leaf count, not today's. A new or restored custodian reads it much later.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import chain
 
-from keyquorum_core.changes.delegations import Delegations, delegations_topic, sealer
+from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, sealer
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.standing import first_named, renamed, revoked
 from keyquorum_core.changes.state import InForce
@@ -21,27 +24,21 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.trust.control import Control
-from keyquorum_custodian.trust.holders import RequestIdentities, possible_entries
-from keyquorum_custodian.trust.owners import Owners
+from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.files import Requests
+from keyquorum_custodian.decide.owners.holders import possible_entries
+from keyquorum_custodian.decide.views import View
 
 __all__ = ["TeamMembers"]
 
 
 class TeamMembers:
-    """Used from one thread. ``require_signer`` raises an error for a fingerprint that may be revoked."""
+    """``require_signer`` raises an error for a fingerprint that may be revoked."""
 
-    def __init__(
-        self,
-        changes: Changes,
-        owners: Owners,
-        control: Control,
-        requests: RequestIdentities,
-        require_signer: Callable[[str], None],
-    ) -> None:
-        self._changes = changes
-        self._owners = owners
+    def __init__(self, control: Control, requests: Requests, require_signer: Callable[[str], None]) -> None:
+        self._sources = control.sources
+        self._changes = control.sources.log
+        self._owners = control.files
         self._control = control
         self._requests = requests
         self._require_signer = require_signer
@@ -65,16 +62,15 @@ class TeamMembers:
 
     def was_delegated(self, person: Delegate, change: OwnerValue, leaf: int, entered_after: int) -> bool:
         """Whether the delegation had not ended at this leaf, which came after the unix time ``entered_after``."""
-        tag = delegations_topic(change.owner, change.identity).tag
-        in_log = self._changes.at(tag, leaf)
-        found = None if in_log is None else Delegations.of(in_log.content).find(person.name)
+
+        def delegation_in(view: View) -> Delegation | None:
+            listed = view.entry(delegations_topic(change.owner, change.identity))
+            found = None if listed is None else Delegations.of(listed.content).find(person.name)
+            return None if found is None or view.has(ended(change.identity, found.id)) else found
+
+        found, *others = self._sources.views_at(leaf).each(delegation_in)
         # The ledger judges the end by the time in its leaves, which the coordinator chooses.
-        if found is None or found.not_after <= entered_after:
-            return False
-        # A continuation could leave out the change that has ended or narrowed it.
-        if self._changes.kept(ended(change.identity, found.id).tag, leaf):
-            return False
-        return all(Delegations.of(each.content).find(person.name) == found for each in self._changes.kept(tag, leaf))
+        return found is not None and found.not_after > entered_after and all(each == found for each in others)
 
     def had_left(self, name: str, signer: PublicIdentity, leaf: int, *, is_confirmed: bool) -> bool:
         """Whether the ledger has listed the signer's name before this leaf, but did not list the signer at it.
@@ -84,7 +80,7 @@ class TeamMembers:
             return self._was_removed(name, signer, leaf)
         if is_confirmed:  # the list can still have the retired identity
             return False
-        return any(self._was_removed(each, signer, leaf) for each in self._control.all_acting_for(name))
+        return any(self._was_removed(each, signer, leaf) for each in self._control.acting_for(name))
 
     def _was_removed(self, name: str, signer: PublicIdentity, leaf: int) -> bool:
         if self._changes.at(first_named(name).tag, leaf) is None:
@@ -99,15 +95,16 @@ class TeamMembers:
         """Whether this owner's file belongs to a request that not all lists had. These had ``requests`` at the leaf."""
         if own := self._owners.request_of(name):
             return bool(requests - {own})
-        entries = possible_entries(name, known.fingerprint, self._changes, self._requests)
-        return any(requests - {each.request} for each in entries if each.leaf < leaf)
+        entries = self._sources.views().each(
+            lambda view: possible_entries(view, name, known.fingerprint, self._requests)
+        )
+        return any(requests - {each.request} for each in chain(*entries) if each.leaf < leaf)
 
     def _requests_at(self, name: str, leaf: int) -> set[str]:
-        tag = Topic(MEMBERS).tag
-        in_force = self._changes.at(tag, leaf)
-        # A continuation could leave out the list that has removed the name.
-        lists = [] if in_force is None else [in_force, *self._changes.kept(tag, leaf)]
-        return {_request_in(each, name) for each in lists}
+        views = self._sources.views_at(leaf)
+        if not views.newest.has(Topic(MEMBERS)):
+            return set()
+        return {_request_in(each, name) for each in views.each(lambda view: view.entry(Topic(MEMBERS))) if each}
 
     def _may_be_of(self, request: str, name: str, signer: PublicIdentity, leaf: int) -> bool:
         if not request:
@@ -116,8 +113,8 @@ class TeamMembers:
         if SHA256_HEX.fullmatch(fingerprint := self._requests.of(request)):
             return fingerprint == signer.fingerprint
         # A board forgets the requests of former members. Then the name must have had no other request.
-        first = self._changes.at(first_named(name).tag, leaf)
-        return first is not None and first.means == request and self._changes.at(renamed(name).tag, leaf) is None
+        then = self._sources.views_at(leaf).newest
+        return then.value(first_named(name)) == request and not then.has(renamed(name))
 
     def was_revoked(self, signer: PublicIdentity, leaf: int, entered_after: int, *, if_unknown: bool = True) -> bool:
         """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""
@@ -130,9 +127,9 @@ class TeamMembers:
             # Only a custodian that has never had a current view must judge the past by the order of leaves.
             if entered_after:
                 return True
-            tag = revoked(signer.fingerprint).tag
+            mark = revoked(signer.fingerprint)
             # The coordinator could enter the change just before a lost revocation is repeated.
-            return self._changes.after(tag, leaf) is None or bool(self._changes.kept(tag, leaf))
+            return self._changes.after(mark.tag, leaf) is None or bool(self._sources.views_at(leaf).lost(mark))
         return False
 
     def _is_own(self, request: str, person: Delegate, change: OwnerValue, leaf: int) -> bool:

@@ -1,0 +1,20 @@
+"""Decides whether a share, a seed or a consent leaves this custodian (docs/guides/auditor/code.md).
+
+Invariants:
+
+- This package imports only ``keyquorum_core``. It has no files, SQL, clocks, threads or network. It reads the ledger,
+  the documents and the custodian's own records through the protocols that it declares.
+- A check returns, or raises one typed error. It sees one view. An action needs the consent of every view.
+- Seeds are used only for a permit, and only this package makes permits.
+
+In reading order:
+
+- ``views``: the states that count at one time, and the loop that asks each
+- ``documents``: which version of an operators' document is in force, and which ones restrict beside it
+- ``rosters``: whether this custodian's roster still lets it act
+- ``records``: what the checks know of this custodian's own epochs and ceremonies
+- ``permits``: what the checks give to the module that uses seeds
+- ``owners``: which identity has an owner's name, and what it has inherited
+- ``release``: whether a share leaves
+- ``ceremonies``: whether a seed or a consent leaves
+"""

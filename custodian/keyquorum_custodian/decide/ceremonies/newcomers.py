@@ -1,0 +1,64 @@
+"""Finds the custodians whose present keys this custodian's admin may never have approved.
+
+Invariant: the first seeds of a key that go to new keys need the admin's approval, whatever the ceremony is called.
+"""
+
+from __future__ import annotations
+
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_custodian.decide.ceremonies.seat import Seat
+
+__all__ = ["is_for_newcomer", "newcomers"]
+
+
+async def is_for_newcomer(seat: Seat, plan: CeremonyPlan) -> bool:
+    """Whether a repair is this custodian's first gift to keys that have joined the key in a rotation."""
+    if plan.kind is not Kind.REPAIR or plan.target == seat.me:
+        return False
+    return await _is_new(seat, plan.target, plan, if_unknown=False)
+
+
+async def newcomers(seat: Seat, plan: CeremonyPlan) -> list[str]:
+    """The holders of a renewed key whose keys this custodian's admin may never have approved."""
+    if plan.kind is not Kind.GENERATE or plan.is_first:
+        return []
+    return [name for name in plan.quorum.ids if await _is_new(seat, name, plan, if_unknown=True)]
+
+
+async def _is_new(seat: Seat, name: str, plan: CeremonyPlan, *, if_unknown: bool) -> bool:
+    """Whether ``name`` has changed its keys since the key's last *generate*, and has had no gift since."""
+    rosters = _rosters_with_keys_of(seat, name)
+    for gift in seat.keystore.gifts_of(plan.key_id):
+        earlier = CeremonyPlan.parse(gift.plan)
+        if earlier.target == name and earlier.roster_digest in rosters:
+            return False
+    row = seat.keystore.epoch_before(plan.key_id, plan.epoch + 1)
+    while row is not None:
+        made = (await seat.work(peek_certificate, row.certificate)).plan
+        if made.roster_digest not in rosters:
+            return True
+        # Admins approve the holders of a renewed key. A canary protects nothing.
+        if made.kind is Kind.GENERATE or made.policy.canary:
+            return False
+        # No roster before the first one can have other keys, so the earlier epochs need not be read.
+        if seat.certificates.roster(made.roster_digest).version == 1:
+            return False
+        row = seat.keystore.epoch_before(plan.key_id, row.epoch)
+    return if_unknown
+
+
+def _rosters_with_keys_of(seat: Seat, name: str) -> set[str]:
+    """The digests of the last rosters that all have the present keys of this custodian."""
+    found: set[str] = set()
+    now = seat.roster.custodian(name)
+    digest = seat.roster_digest
+    while seat.keystore.roster_payload(digest) is not None:
+        roster = seat.certificates.roster(digest)
+        # Operators could bring back keys that were replaced after a theft.
+        if not any(each.id == name and now.has_keys_of(each) for each in roster.custodians):
+            break
+        found.add(digest)
+        digest = roster.previous
+    return found

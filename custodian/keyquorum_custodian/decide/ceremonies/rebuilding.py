@@ -1,0 +1,177 @@
+"""Whether this custodian gives its seeds of an epoch to another one, or takes them.
+
+Invariants:
+
+- Seeds leave only for a holder under the epoch's own rule, with the keys that the roster names.
+- A *repair* is for the keys that the epoch was certified with. New keys need a *replace*, and a decided roster.
+- No epoch comes back after its erasure. A custodian takes only an epoch that is decided, or older than the ledger's say
+  and vouched for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from keyquorum_core.ceremony.make import EpochCertificate, refused
+from keyquorum_core.ceremony.plan import CeremonyPlan, check_plan
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.legacy.epoch_lists import old_epoch
+from keyquorum_core.operators.roster import peek_roster
+from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRow, EpochRow, cannot_give
+
+__all__ = ["check_rebuilding", "require_vouched"]
+
+
+async def check_rebuilding(seat: Seat, plan: CeremonyPlan, envelope: bytes) -> None:
+    """Check a new plan. ``envelope`` is the epoch certificate that the plan names.
+
+    Raises ``CEREMONY``, ``KEY_STATE``, ``EXISTS``, ``UNSUPPORTED``, ``ROSTER``, ``SIGNATURE…``.
+    """
+    certificate = await seat.certificates.open(envelope, seat.work)
+    check_plan(plan, cluster=seat.roster.cluster, roster_digest=seat.roster_digest, quorum=certificate.plan.quorum)
+    # A coordinator could send another certificate than the one that the plan was ordered for.
+    _require_in_plan("certificate", expected=plan.certificate, actual=certificate.digest)
+    # A plan could name a harmless key or epoch, together with the certificate of another one.
+    _require_in_plan("key", expected=plan.key_id, actual=certificate.plan.key_id)
+    _require_in_plan("epoch", expected=plan.epoch, actual=certificate.plan.epoch)
+    # It could have the seeds sent under weaker encryption than the epoch promises.
+    _require_in_plan("suite", expected=plan.suite, actual=certificate.plan.suite)
+    # Its author could show a real key as a canary to those who sign and approve it.
+    _require_in_plan("policy", expected=plan.policy, actual=certificate.plan.policy)
+    row = seat.keystore.epoch(plan.key_id, plan.epoch)
+    seat.require_not_erased(plan.key_id, plan.epoch)
+    # A quorum of an earlier roster could invent an epoch.
+    if not _is_older_than_ledger(seat, certificate):
+        seat.require_decided(certificate)
+    if plan.target == seat.me:
+        await _check_lacks(seat, plan, row, certificate)
+    else:
+        await _check_holds(seat, plan, row, certificate)
+
+
+def _is_older_than_ledger(seat: Seat, certificate: EpochCertificate) -> bool:
+    """Whether the epoch can be from the time before the ledger decided."""
+    plan = certificate.plan
+    if seat.certificates.roster(plan.roster_digest).cluster_id:
+        return False
+    first = seat.span(plan.key_id).first
+    return not first or plan.epoch < first
+
+
+def require_vouched(seat: Seat, row: CeremonyRow, certificate: EpochCertificate, givers: Collection[str]) -> None:
+    """Check that an epoch that is not in the ledger is real. An honest custodian gives only what it holds."""
+    if not _is_older_than_ledger(seat, certificate) or certificate.plan.roster_digest == seat.roster_digest:
+        return
+    is_quorum = seat.quorum.is_qualified(set(givers) & set(seat.quorum.ids))
+    # If this custodian has missed a roster, replaced keys and corrupt custodians can be a quorum.
+    if is_quorum and not _lacks_import(seat, certificate):
+        return
+    if len(row.signers) >= seat.roster.operator_threshold:
+        return
+    needed = "a decided import with this epoch" if is_quorum else f"gifts of {seat.quorum.words()}"
+    raise RefusedError(
+        Reason.CEREMONY,
+        f"epoch {row.epoch} of key {row.key_id} is from an earlier roster, and too few custodians vouch for it",
+        expected=f"{needed}, or an order of the operators' threshold",
+        actual=f"gifts of {', '.join(sorted(givers)) or 'nobody'}",
+        next_step=f"If the epoch is real, operators order: keyquorum key repair {row.key_id} --epoch {row.epoch}"
+        f" --custodian {seat.me}",
+    )
+
+
+def _lacks_import(seat: Seat, certificate: EpochCertificate) -> bool:
+    """Whether the ledger decides, but no decided import has this certificate."""
+    if not seat.sources.log.cluster_id:
+        return False
+    topic = old_epoch(f"{certificate.plan.key_id}/{certificate.plan.epoch}")
+    return topic.read(seat.sources.views().newest.decided(topic)).certificate != certificate.digest
+
+
+async def _check_lacks(seat: Seat, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate) -> None:
+    if row is None:
+        return
+    held = await seat.certificate_of(row)
+    if row.state == DESTROYED:
+        raise _destroyed(row)
+    if held.digest != certificate.digest:
+        raise refused(
+            f"{seat.me} has another certificate for this epoch: the epoch was made twice",
+            [seat.me],
+            expected=held.digest,
+            actual=certificate.digest,
+        )
+    raise StateError(
+        Reason.EXISTS,
+        f"this custodian already holds epoch {plan.epoch} of key {plan.key_id}, so there is nothing to rebuild",
+        expected="an epoch that this custodian does not have",
+        actual=row.state,
+    )
+
+
+async def _check_holds(seat: Seat, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate) -> None:
+    if row is None:
+        raise StateError(
+            Reason.KEY_STATE,
+            f"this custodian cannot help: it does not have epoch {plan.epoch} of key {plan.key_id} either",
+            expected="an epoch that this custodian holds",
+            actual="none",
+            details={"stale": seat.me},
+        )
+    if row.state == DESTROYED:
+        raise _destroyed(row)
+    # A restored custodian could hand out seeds that the others have destroyed.
+    seat.restore_state.require_served(row.key_id, row.epoch)
+    if seat.keystore.token_seeds is not None:
+        raise cannot_give()
+    held = (await seat.certificate_of(row)).digest
+    # Real seeds could be given out under the committee of an invented certificate.
+    if held != certificate.digest:
+        raise refused(f"{seat.me} has another certificate for this epoch", [seat.me], expected=held)
+    now = seat.roster.custodian(plan.target)
+    # The coordinator could hide the roster that replaces the target's stolen keys.
+    seat.require_current(seat.now())
+    then = seat.certificates.certified(certificate, plan.target)
+    expected = Kind.REPAIR if then is not None and now.has_keys_of(then) else Kind.REPLACE
+    # A repair needs no threshold of operators. It must not give seeds to a custodian with new keys.
+    if plan.kind is not expected:
+        raise RefusedError(
+            Reason.CEREMONY,
+            f"{plan.target} is {'the' if expected is Kind.REPAIR else 'not the'} custodian that the epoch was"
+            " certified with",
+            expected=f"a plan to {expected} it",
+            actual=f"a plan to {plan.kind} it",
+            next_step=f"Run `keyquorum key repair` {'without' if expected is Kind.REPAIR else 'with'} `--replace`.",
+        )
+    # A rival roster could win, and the seeds would stay with a machine that never was a custodian.
+    if plan.kind is Kind.REPLACE and not _is_decided(seat, plan.target):
+        raise RefusedError(
+            Reason.LEDGER_UNWITNESSED,
+            f"the roster with the new keys of {plan.target} is not decided yet",
+            next_step="`keyquorum cluster status` says who is missing. Order the replacement again afterwards.",
+        )
+
+
+def _is_decided(seat: Seat, name: str) -> bool:
+    """Whether the decided roster has this custodian with its present keys, if the ledger decides."""
+    if not seat.sources.log.cluster_id:
+        return True
+    present = seat.roster.custodian(name)
+    decided = seat.sources.views().newest.decided(ROSTER)
+    custodians = peek_roster(decided.content).custodians if decided else ()
+    return any(each.id == name and present.has_keys_of(each) for each in custodians)
+
+
+def _require_in_plan(what: str, *, expected: object, actual: object) -> None:
+    if expected != actual:
+        raise RefusedError(
+            Reason.CEREMONY, f"the ceremony plan is for another {what}", expected=expected, actual=actual
+        )
+
+
+def _destroyed(row: EpochRow) -> StateError:
+    return StateError(
+        Reason.KEY_STATE, f"epoch {row.epoch} of key {row.key_id} was destroyed", expected=ACTIVE, actual=DESTROYED
+    )

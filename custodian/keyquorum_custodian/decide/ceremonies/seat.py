@@ -1,0 +1,178 @@
+"""What the checks of a ceremony know: this custodian's own records, and what the views say about a key.
+
+Invariant: a certificate in any view retires the key's earlier epochs. Only a decided one makes an epoch usable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, ParamSpec, Protocol, TypeVar
+
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.make import EpochCertificate
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.changes.cancellations import Ending, ceremony_topic
+from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.legacy.epoch_lists import old_key
+from keyquorum_core.operators.roster import Roster, RosterCustodian
+from keyquorum_core.quorum import Quorum
+from keyquorum_custodian.decide import rosters
+from keyquorum_custodian.decide.records import CeremonyRow, EpochRow, HeldEpochs, Restored, require_not_erased
+from keyquorum_custodian.decide.views import Sources
+
+__all__ = ["Certified", "Records", "Seat", "Work"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+_SMALL: Final = 1 << 16
+
+
+class Work(Protocol):
+    """Calls a function that uses only its arguments, and returns its result or raises its error."""
+
+    async def __call__(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+
+
+class Hashing(Protocol):
+    @property
+    def hashes(self) -> bool: ...
+
+
+class Records(Protocol):
+    """The keystore's records, without any secret. Nothing here changes them."""
+
+    @property
+    def token_seeds(self) -> Hashing | None:
+        """The hardware module that has the seeds, if there is one."""
+
+    def epoch(self, key_id: str, epoch: int) -> EpochRow | None: ...
+    def newest_epoch(self, key_id: str) -> EpochRow | None: ...
+    def epoch_before(self, key_id: str, epoch: int) -> EpochRow | None: ...
+    def epoch_count(self) -> int: ...
+    def activated_at(self, key_id: str, epoch: int) -> int: ...
+    def followed_at(self, key_id: str, epoch: int) -> int | None: ...
+
+    def signed_epoch(self, key_id: str) -> int:
+        """The highest number for which this custodian has signed a certificate."""
+
+    def seen_epoch(self, key_id: str) -> int: ...
+    def unfinished_keys(self) -> int: ...
+    def confirmed(self, key_id: str) -> Iterator[bytes]: ...
+    def live_ceremony(self, key_id: str, epoch: int) -> CeremonyRow | None: ...
+    def gifts_of(self, key_id: str) -> tuple[CeremonyRow, ...]: ...
+    def roster_payload(self, digest: str) -> bytes | None: ...
+
+
+class Certified(Protocol):
+    """Verifies certificates against the rosters that this custodian has accepted."""
+
+    async def open(self, envelope: bytes, work: Work = ...) -> EpochCertificate: ...
+    def open_now(self, envelope: bytes) -> EpochCertificate: ...
+    def certified(self, certificate: EpochCertificate, custodian: str) -> RosterCustodian | None: ...
+    def roster(self, digest: str) -> Roster: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Seat:
+    """The custodian ``me``. ``clock`` returns unix seconds. ``work`` runs slow parsers."""
+
+    me: str
+    roster: Roster
+    roster_digest: str
+    quorum: Quorum
+    sources: Sources
+    keystore: Records
+    epochs: HeldEpochs
+    certificates: Certified
+    restore_state: Restored
+    clock: Callable[[], float]
+    work: Work
+    needing: Callable[[str, int, int], Sequence[object]]
+    """Given a key, an epoch and the time: the owners whose notices keep that epoch."""
+    require_current: Callable[[int], None]
+    """This custodian has read the whole ledger, and a deciding set has cosigned it recently."""
+    require_roster: Callable[[], None]
+    """:meth:`Checks.require_roster`."""
+    require_policy: Callable[[], None]
+    """:meth:`Checks.require_policy`."""
+
+    def now(self) -> int:
+        return int(self.clock())
+
+    async def read(self, function: Callable[[bytes], T], envelope: bytes) -> T:
+        """Parse an envelope. For a small one, the way to another thread and back takes longer than that."""
+        return function(envelope) if len(envelope) <= _SMALL else await self.work(function, envelope)
+
+    async def certificate_of(self, row: EpochRow) -> EpochCertificate:
+        """The verified certificate of an epoch in the keystore."""
+        return await self.certificates.open(row.certificate, self.work)
+
+    def predecessor(self, plan: CeremonyPlan) -> EpochCertificate | None:
+        """The epoch that a checked plan for a new one follows, also if this custodian lacks its seeds. None for a first
+        epoch, or if only its digest is known."""
+        row = self.keystore.epoch_before(plan.key_id, plan.epoch)
+        if row is not None and (own := self.certificates.open_now(row.certificate)).digest == plan.certificate:
+            return own
+        for entry in self.sources.views().latest.each(lambda view: view.entry(key_topic(plan.key_id))):
+            if entry is not None and entry.digest == plan.certificate:
+                return peek_certificate(entry.content)
+        if row is not None or plan.is_first:
+            return None
+        signed = map(peek_certificate, self.keystore.confirmed(plan.key_id))
+        return next((each for each in signed if each.digest == plan.certificate), None)
+
+    def span(self, key_id: str) -> Span:
+        """The key's epochs in any view."""
+        spans = [each for each in self.sources.views().each(lambda view: view.value(key_topic(key_id))) if each.last]
+        return Span(min(each.first for each in spans), max(each.last for each in spans)) if spans else Span()
+
+    def imported(self, key_id: str) -> int:
+        """The number of the epoch that the ledger has imported as the key's newest, or 0."""
+        views = self.sources.views()
+        # Replaced keys could import any number in a fork. It would retire every later epoch of the key.
+        if views.newest.decided(key_topic(key_id)) is not None:
+            return 0
+        imports = views.each(lambda view: view.value(old_key(key_id)))
+        # Without a digest, the number can be the invention of one custodian.
+        return max((each.epoch for each in imports if each.certificate), default=0)
+
+    def newest_number(self, key_id: str) -> int:
+        """The key's earlier epochs are retired, also if this custodian lacks that one."""
+        return max(self.span(key_id).last, self.imported(key_id))
+
+    def endings(self, ceremony_id: str) -> list[Ending]:
+        return self.sources.views().each(lambda view: view.value(ceremony_topic(ceremony_id)))
+
+    def is_completed(self, ceremony_id: str) -> bool:
+        """Whether any view has the outcome of a ceremony with this id."""
+        return Ending.COMPLETED in self.endings(ceremony_id)
+
+    def require_not_erased(self, key_id: str, epoch: int) -> None:
+        """Raises ``KEY_STATE``."""
+        self.sources.views().require(lambda view: require_not_erased(view, key_id, epoch))
+
+    def require_newest_roster(self) -> None:
+        """Raises ``ROSTER`` if the ledger has replaced the installed roster."""
+        self.sources.roster_views().require(lambda view: rosters.require_installed(view, self.roster))
+
+    def require_decided(self, certificate: EpochCertificate) -> None:
+        """Raise ``LEDGER_UNWITNESSED`` unless the certificate is a valid change in the decided part of the ledger."""
+        index = self.sources.log.index_of(certificate.digest)
+        # The certificate could be void, or known only to some custodians.
+        if index is None:
+            raise _undecided(certificate, "not a valid change here")
+        # It could be in a fork of the ledger that the others never see.
+        if index >= self.sources.log.decided_size:
+            raise _undecided(certificate, "not decided yet")
+
+
+def _undecided(certificate: EpochCertificate, actual: str) -> UnavailableError:
+    return UnavailableError(
+        Reason.LEDGER_UNWITNESSED,
+        f"the ledger has not decided on epoch {certificate.plan.epoch} of key {certificate.plan.key_id}",
+        expected="its certificate in a decided checkpoint",
+        actual=actual,
+        next_step="Bring the missing custodians or witnesses back. The ceremony then continues by itself.",
+    )

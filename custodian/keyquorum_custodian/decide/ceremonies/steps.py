@@ -1,0 +1,90 @@
+"""The checks before every step of a ceremony, and the permit for that step.
+
+Invariants:
+
+- A plan is checked again before each step, and after each wait inside a step. So no step goes on after a cancellation,
+  a new roster or a stricter policy.
+- A step that gives seeds, or retires an epoch, needs a ledger that a deciding set has cosigned recently.
+- The operators' signatures do not replace this custodian's own policy, nor its admin's approval.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_date
+from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, Kind
+from keyquorum_core.changes.cancellations import require_not_cancelled
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.times import between, moment
+from keyquorum_custodian.decide.ceremonies.destroying import check_destroying
+from keyquorum_custodian.decide.ceremonies.making import check_making
+from keyquorum_custodian.decide.ceremonies.policy import OwnPolicy
+from keyquorum_custodian.decide.ceremonies.rebuilding import check_rebuilding
+from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.permits import StepPermit
+
+__all__ = ["check_plan_now", "check_standing", "permit_step"]
+
+
+async def check_plan_now(
+    seat: Seat, policy: OwnPolicy, plan: CeremonyPlan, signers: Sequence[str], certificate: bytes, *, known: bool
+) -> None:
+    """``certificate`` is the one that a repair names. ``known``: this custodian has accepted the plan before."""
+    check_standing(seat, plan, known=known)
+    if plan.kind in MAKING:
+        await check_making(seat, plan, signers)
+    elif plan.kind in REBUILDING:
+        await check_rebuilding(seat, plan, certificate)
+    else:
+        check_destroying(seat, plan)
+    # This can accept a new log, and with it more views. Steps that need a current ledger raise its error later.
+    with suppress(RefusedError):
+        # Redundant: only its effect is needed here. Its refusal is suppressed, and `permit_step` repeats it.
+        seat.require_current(seat.now())
+    # The coordinator could let the first checks pass on old views, and bring them up to date while this waits.
+    check_standing(seat, plan, known=known)
+    policy.check(plan, signers)
+
+
+def check_standing(seat: Seat, plan: CeremonyPlan, *, known: bool) -> None:
+    """The roster still counts, the plan is in date, and no view has its cancellation."""
+    seat.require_newest_roster()
+    # The coordinator could withhold the next roster, and have seeds given to the stolen keys that it replaces.
+    seat.require_roster()
+    now = seat.now()
+    check_date(plan, now)
+    # The date comes from the coordinator alone, and the age of the epoch is counted from it.
+    if plan.ordered_by is OrderedBy.POLICY and not known and plan.created_at < now - PLAN_SKEW:
+        raise RefusedError(
+            Reason.STALE,
+            "a plan that the key's policy orders must be recent",
+            expected=f"a time {between(now - PLAN_SKEW, now + PLAN_SKEW)}",
+            actual=moment(plan.created_at),
+        )
+    # The coordinator could confirm an operator's cancellation, and go on.
+    for ending in seat.endings(plan.ceremony_id):
+        require_not_cancelled(ending)
+
+
+def permit_step(seat: Seat, plan: CeremonyPlan) -> StepPermit:
+    """The last check, after :func:`check_plan_now` and the admin's approval.
+
+    Raises :class:`UnavailableError`, so that a coordinator tries again, or rotates without this custodian."""
+    log = seat.sources.log
+    is_rotation = plan.kind in MAKING and not plan.is_first
+    # Until this custodian has accepted a continuation, it lacks the restrictions that the old log had.
+    in_new_log = not log.decided_size and len(log.logs()) > 1
+    # A false log could name a later epoch, so that a repair retires the real ones for good.
+    is_early_repair = plan.kind in REBUILDING and plan.target == seat.me and not log.decided_size
+    is_gift = plan.kind in REBUILDING and plan.target != seat.me
+    if is_rotation or is_early_repair or is_gift or (plan.kind is Kind.DESTROY and in_new_log):
+        try:
+            # The coordinator could hide a stricter policy. Unlike an erasure, a certificate does not name it.
+            seat.require_current(seat.now())
+        except RefusedError as error:
+            raise UnavailableError(
+                error.reason, error.message, expected=error.expected, actual=error.actual, next_step=error.next_step
+            ) from error
+    return StepPermit(plan)

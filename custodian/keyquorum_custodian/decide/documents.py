@@ -1,0 +1,302 @@
+"""Which version of an operators' document is in force here, and which ones restrict beside it (docs/spec/bulletin.md).
+
+Invariants:
+
+- A version is accepted from one of two sources: the ledger, or a *pin*, which this custodian's admin has installed.
+  Both need the operators' signatures, and a higher version than the last accepted one.
+- A change in the ledger restricts from its leaf on. It permits only once it is decided and accepted.
+- A pin replaces only the changes from which it was made. Every later change restricts beside it.
+- Revocations accumulate: an entry counts until the list that lifts it is accepted.
+- Dates count only for a version that is accepted or decided.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.operators.bulletin import Bulletin, BulletinKind, check_cluster_id
+from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_core.times import between, moment
+
+__all__ = ["Accepted", "Operators", "Pin", "Source", "Versions", "accumulated"]
+
+T = TypeVar("T", covariant=True)
+
+
+class Source(Enum):
+    """Who vouches for a document, beside its signers."""
+
+    PIN = auto()
+    """This custodian's admin. In a cluster without an oldest release, every document is a pin."""
+    LEDGER = auto()
+    """The ledger, in which it is a valid change."""
+
+
+@dataclass(frozen=True, slots=True)
+class Operators:
+    """The operators who may sign rosters and ceremony plans. A roster needs signatures of ``threshold`` of them."""
+
+    threshold: int
+    identities: Mapping[str, PublicIdentity]
+
+
+@dataclass(frozen=True, slots=True)
+class Accepted(Generic[T]):
+    """A version of a document. ``value`` is its parsed body."""
+
+    kind: str
+    version: int
+    digest: str
+    """SHA-256 of the payload, hex."""
+    issued_at: int
+    expires_at: int
+    signers: tuple[str, ...]
+    value: T
+
+    @staticmethod
+    def of(bulletin: Bulletin, kind: BulletinKind[object]) -> Accepted[object]:
+        """Parse the body. Raises the errors of the kind's reader."""
+        return Accepted(
+            kind=bulletin.kind,
+            version=bulletin.version,
+            digest=bulletin.digest,
+            issued_at=bulletin.issued_at,
+            expires_at=bulletin.expires_at,
+            signers=bulletin.signers,
+            value=kind.read(bulletin),
+        )
+
+
+class Pin(NamedTuple):
+    """The digest of the last document that the admin has installed, and those of the changes that it overrides."""
+
+    digest: str = ""
+    bases: tuple[str, ...] = ()
+
+
+_IsOlder = Callable[[Accepted[object], Sequence[str]], bool]
+
+
+@dataclass(slots=True)
+class Versions:
+    """What this custodian knows of one kind of document. ``signers`` must sign it. ``path`` is for messages."""
+
+    kind: BulletinKind[object]
+    signers: Operators
+    path: str = ""
+
+    # What it has accepted.
+    version: int = 0
+    digest: str = ""
+    is_change: bool = False
+    """Whether the last accepted version has a cluster id."""
+    accepted: Accepted[Any] | None = None
+    """That version, if its signatures still count."""
+    last: Accepted[Any] | None = None
+    """That version, if it can be read."""
+    fallen: KeyquorumError | None = None
+    """Why its signatures no longer count."""
+    pin: Pin = Pin()  # noqa: RUF009 - it is immutable
+    early: str = ""
+    """The digest of the last change that was accepted before it was decided. Only a restore does that."""
+
+    # What the ledger has.
+    expected: Sequence[Accepted[Any]] = ()
+    """The newest valid change, those that are kept from lost logs, undecided revocations, and the decided one."""
+    upcoming: Sequence[Accepted[Any]] = ()
+    """Those of them that are neither accepted nor overridden by a pin."""
+    decided: str = ""
+    """The digest of the decided one."""
+    replaced: int = 0
+    """The highest version that the operators have replaced without naming this custodian."""
+    next_signers: Operators | None = None
+    """Who must sign under a decided roster that is not installed."""
+    is_older: _IsOlder = lambda *_: False
+    """Whether the ledger shows a change as one of these bases, or as an earlier one."""
+    skipped: Callable[[int, int], Iterable[Accepted[object]]] = lambda *_: ()
+    """The decided changes between two versions, in the ledger's order."""
+
+    @property
+    def is_pinned(self) -> bool:
+        return bool(self.digest) and self.pin.digest == self.digest
+
+    @property
+    def decided_upcoming(self) -> Accepted[Any] | None:
+        return next((each for each in self.upcoming if each.digest == self.decided), None)
+
+    @property
+    def decided_successor(self) -> Accepted[Any] | None:
+        decided = self.decided_upcoming
+        return decided if decided is not None and decided.version > self.version else None
+
+    def in_force(self, now: int) -> Accepted[Any] | None:
+        """The accepted version, or None if there never was one.
+
+        Raises :class:`RefusedError` if it permits nothing now: ``EXPIRED``, ``NOT_YET_VALID``, ``SIGNATURE…``,
+        ``POLICY`` or ``LEDGER_UNWITNESSED``."""
+        self.require_unended(now)
+        found = self.accepted
+        if found is None:
+            if self.fallen is not None:
+                raise self.fallen
+            return None
+        # The coordinator could let a removed custodian return, and withhold the policy that names it again.
+        if found.version <= self.replaced:
+            raise RefusedError(
+                Reason.POLICY,
+                f"this custodian's {found.kind} (version {found.version}) was replaced for a roster without it",
+                next_step="Ask the operators for a version that names this custodian: `keyquorum cluster apply`.",
+            )
+        # The coordinator could show a withheld change in a false log. No decided one would restrict beside it.
+        if self.is_change and not self.decided and self.early == self.digest:
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                f"this custodian got its {found.kind} after a restore, and the ledger has not decided it",
+                next_step=f"If this lasts, ask the operators to sign a version above {found.version}.",
+            )
+        if self.next_signers is not None:
+            self._require_signed(found, self.next_signers)
+        if not found.issued_at <= now < found.expires_at:
+            early = now < found.issued_at
+            raise RefusedError(
+                Reason.NOT_YET_VALID if early else Reason.EXPIRED,
+                f"this custodian's {found.kind} (version {found.version}) {'is not yet valid' if early else 'expired'}",
+                expected=f"a time {between(found.issued_at, found.expires_at)}",
+                actual=moment(now),
+                next_step="Check the clock of this machine." if early else "Ask the operators to sign a new version.",
+            )
+        return found
+
+    def require_unended(self, now: int) -> None:
+        """Raises :class:`RefusedError` (``EXPIRED``) if a decided later version waits, and has expired."""
+        decided = self.decided_successor if self.upcoming else None
+        # The coordinator could go on with the custodians whose review is late, after all others have stopped.
+        if decided is not None and now >= decided.expires_at:
+            raise RefusedError(
+                Reason.EXPIRED,
+                f"the ledger's {decided.kind} (version {decided.version}) expired",
+                expected=f"a time before {moment(decided.expires_at)}",
+                next_step="Ask the operators to sign a new version.",
+            )
+
+    def _require_signed(self, document: Accepted[object], by: Operators) -> None:
+        remaining = [name for name in document.signers if self.signers.identities[name] in by.identities.values()]
+        # What removed operators have signed could stay in use at the custodians whose review is late.
+        if len(remaining) < by.threshold:
+            raise RefusedError(
+                Reason.SIGNATURE_MISSING,
+                f"too few operators of the ledger's roster have signed this custodian's {document.kind}",
+                expected=by.threshold,
+                actual=len(remaining),
+                next_step="This custodian's admin must install that roster, and its operators must sign the document.",
+            )
+
+    def missing(self) -> StateError:
+        """The error for a required document that never came."""
+        step = f"Put it at {self.path}, or run `keyquorum-custodian install`."
+        if self.kind.name in ("reference-values", "inventory"):
+            step = (
+                "Only workers need it. Operators add `workers` and `evidence` to cluster.yaml, and apply it."
+                " If they have signed it already, the admin runs `keyquorum-custodian review` or `install`."
+            )
+        return StateError(
+            Reason.NOT_FOUND,
+            f"this custodian has accepted no {self.kind.name}",
+            expected=f"a document signed by {self.signers.threshold} of the operators",
+            next_step=step,
+        )
+
+    # -- the ledger's changes ------------------------------------------------------------------------------------------
+
+    def expect(self, changes: Sequence[Accepted[object]], is_older: _IsOlder) -> None:
+        """Note the changes that restrict. They are not stored, so a fork has no lasting effect."""
+        self.expected = changes
+        self.is_older = is_older
+        self.upcoming = [each for each in changes if each.digest != self.digest]  # also if the next line fails
+        self.upcoming = [each for each in self.upcoming if not self._is_overridden(each)]
+
+    def _is_overridden(self, change: Accepted[object]) -> bool:
+        pinned = self.accepted
+        if pinned is None or pinned.version <= change.version or pinned.issued_at < change.issued_at:
+            return False
+        # After a restore, the coordinator can bring a change that the ledger has refused.
+        if not self.is_pinned:
+            return False
+        # One operator could draft a later change with an old version and date, so that it never restricts here.
+        if not self.is_older(change, self.pin.bases):
+            return False
+        # The coordinator could have shown its signers an old list of revocations.
+        try:
+            self.kind.follows(change.value, pinned.value)
+        except RefusedError:
+            return False
+        return True
+
+    # -- a new version -------------------------------------------------------------------------------------------------
+
+    def check_next(self, bulletin: Bulletin, new: Accepted[object], source: Source, cluster_id: str, now: int) -> None:
+        """For a verified version that is not lower than the accepted one. Raises :class:`RefusedError`."""
+        if new.digest != self.digest:  # otherwise new operators have signed what this custodian had accepted
+            self._check_origin(bulletin, source, cluster_id)
+        # A decided change replaces its predecessor even if it has expired since.
+        is_decided = source is Source.LEDGER and new.digest == self.decided
+        bulletin.check_time(min(now, bulletin.expires_at - 1) if is_decided else now)
+        if self.last is not None and new.version != self.version:
+            self._require_follows(self.last, new)
+
+    def take(self, new: Accepted[object], *, is_change: bool) -> None:
+        """Accept a version that has passed :meth:`check_next`, and is stored."""
+        self.version = new.version
+        self.digest = new.digest
+        self.is_change = is_change
+        self.accepted = self.last = new
+        self.fallen = None
+        self.expect(self.expected, self.is_older)
+
+    def _check_origin(self, bulletin: Bulletin, source: Source, cluster_id: str) -> None:
+        """A new version was signed for this cluster, by people who knew what it replaces."""
+        # Programs of release 0.2 write no id. Only this custodian's admin can vouch that such a file is ours.
+        if source is Source.PIN and not bulletin.cluster_id:
+            return
+        check_cluster_id(bulletin, cluster_id)
+        # Revocations are urgent, and cannot drop an entry unseen. Without a predecessor, the signers saw everything.
+        if source is Source.LEDGER or self.kind is REVOCATIONS or not (bulletin.replaces and self.is_change):
+            return
+        # Its signers may have seen only the difference to an old version, and so undo a change that they never saw.
+        newest = [each.digest for each in self.expected[:1]]
+        if bulletin.replaces not in (self.digest, *newest) and bulletin.digest not in newest:
+            raise RefusedError(
+                Reason.ROLLBACK,
+                f"{bulletin.name} replaces another version than the one that this custodian has",
+                expected=f"a change of version {self.version}, {self.digest}",
+                actual=f"a change of {bulletin.replaces}",
+                next_step="Install the versions in between first. If there are none, ask the operators to sign again.",
+            )
+
+    def _require_follows(self, last: Accepted[object], new: Accepted[object]) -> None:
+        """Also passes if it does step by step, along the ledger's decided changes.
+
+        A list need not keep a lift, so only one that this custodian has skipped may show why an entry is gone."""
+        try:
+            self.kind.follows(last.value, new.value)
+        except RefusedError:
+            last = replace(last, version=self.version)
+            for each in self.skipped(self.version, new.version):
+                if each.version > last.version:
+                    with contextlib.suppress(RefusedError):
+                        self.kind.follows(last.value, each.value)
+                        last = each
+            self.kind.follows(last.value, new.value)
+
+
+def accumulated(accepted: Revocations, waiting: Sequence[Accepted[Revocations]], digest: str) -> Revocations:
+    """The revocations that count in every view: the accepted list, and each entry of a waiting one."""
+    for each in waiting:
+        accepted = Revocations(each.version, digest, {**accepted.revoked, **each.value.revoked}, {})
+    return accepted

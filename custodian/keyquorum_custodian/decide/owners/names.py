@@ -1,0 +1,232 @@
+"""Which identity controls an owner's name in one view, and what it has inherited (docs/spec/transfer.md).
+
+Invariants:
+
+- A transfer retires an identity for good, from the leaf on that ends its waiting period. It names one heir (successor).
+- While a transfer of a name is not decided, no one acts for that name.
+- The heir at the end of a chain of transfers may open and grant what the earlier identities have sealed under the name.
+  A transfer that operators ordered passes on only recoverable epochs, and those that were made after it.
+- What a retired identity has signed stays in force while its heir is not revoked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.transfers import (
+    Step,
+    Transfer,
+    follow,
+    retired_error,
+    steps_from,
+    transfer_topic,
+    transferred,
+    walk_givers,
+    walk_holders,
+    walk_inheritance,
+)
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.revocations import Revocations
+from keyquorum_custodian.decide.owners.files import OwnerFiles
+from keyquorum_custodian.decide.records import Epoch
+from keyquorum_custodian.decide.views import View, undecided
+
+__all__ = ["Names", "not_inherited", "of_another"]
+
+_Steps = Sequence[tuple[Step, InForce]]
+
+
+@dataclass(frozen=True, slots=True)
+class Names:
+    """Methods raise :class:`RefusedError`, and the errors of :meth:`OwnerFiles.identity`."""
+
+    view: View
+    files: OwnerFiles
+
+    # -- who has a name ------------------------------------------------------------------------------------------------
+
+    def identity(self, name: str) -> PublicIdentity:
+        """The one identity that may sign for this name. Raises ``UNKNOWN_OWNER`` and ``LEDGER_UNWITNESSED``."""
+        steps = self.steps_of(name)
+        self._require_decided(steps)
+        last = steps[-1][0] if steps else None
+        known = self.person(name if last is None else last.heir)
+        # A later owner can get the heir's name.
+        if last is not None and last.heir != name and known.fingerprint != last.heir_fingerprint:
+            message = f"{name} was transferred to another identity of {last.heir}"
+            raise RefusedError(Reason.UNKNOWN_OWNER, message, expected=last.heir_fingerprint, actual=known.fingerprint)
+        return known
+
+    def person(self, name: str) -> PublicIdentity:
+        """The own identity of the owner with this name, and never that of an heir. Raises ``UNKNOWN_OWNER``."""
+        known = self.files.identity(name)
+        # Someone who has left still has the old key, and the operators may never remove it.
+        if own := self._steps_from(known):
+            raise retired_error(own[-1][0])
+        return known
+
+    def acting_for(self, name: str) -> str:
+        """The own name of the owner that controls this name."""
+        steps = self.steps_of(name)
+        return steps[-1][0].heir if steps else name
+
+    def awaits_file(self, name: str, identity: PublicIdentity) -> bool:
+        """Whether this identity has inherited the name and keeps it, while the file here still has a retired one."""
+        steps = self.steps_of(name)
+        if not steps or (steps[-1][0].heir, steps[-1][0].heir_fingerprint) != (name, identity.fingerprint):
+            return False
+        self._require_decided(steps)
+        known = self.files.identity(name)
+        return known != identity and self.leads_to(known.fingerprint, identity.fingerprint)
+
+    # -- what an heir may use ------------------------------------------------------------------------------------------
+
+    def require_owner(self, name: str, identity: PublicIdentity, revocations: Revocations) -> None:
+        """What this identity made under this name still has an owner: the identity itself, or its heir. Raises
+        ``UNKNOWN_OWNER``, ``REVOKED`` and ``LEDGER_UNWITNESSED``."""
+        present = self.identity(name)
+        if identity != present:
+            steps = self._steps_from(identity)
+            # Anyone can make a document with its own keys and a known owner's name.
+            if not self.has_held(name, identity) or steps[-1][0].heir_fingerprint != present.fingerprint:
+                raise of_another(name, identity, present)
+            self._require_decided(steps)
+        # A thief of the owner's key could write grants.
+        revocations.require_standing("owner", present.fingerprint)
+
+    def require_signature(self, name: str, signer: PublicIdentity, revocations: Revocations) -> None:
+        """The grants and services that this identity signed under this name count. Raises as :meth:`require_owner`."""
+        self.require_owner(name, signer, revocations)
+        # A thief may have signed them. Only an owner that has handed them over itself has answered for them.
+        if any(step.by_operators for step, _ in self._steps_from(signer)):
+            revocations.require_standing("owner", signer.fingerprint)
+
+    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: Epoch) -> None:
+        """``user`` may use what ``earlier`` has sealed to this epoch. Raises ``UNKNOWN_OWNER``, ``POLICY``."""
+        if user == earlier:
+            return
+        for step, mark in self._steps_from(earlier):
+            if step.by_operators:
+                self.require_recoverable(name, epoch, mark)
+            if step.heir_fingerprint == user.fingerprint:
+                return
+        # Anyone could ask for another owner's data, or grant it.
+        raise of_another(name, earlier, user)
+
+    def require_recoverable(self, name: str, epoch: Epoch, step: InForce) -> None:
+        """The operators' transfer with this mark passes this epoch on. Raises ``POLICY``."""
+        made = self.view.log.index_of(epoch.certificate_digest)
+        given = self.view.log.index_of(step.digest)
+        is_later = made is not None and given is not None and made > given  # the earlier identity has never used it
+        # Operators could take any owner's data, also after they have changed the key's policy for that.
+        if not epoch.policy.recoverable and not is_later:
+            raise not_inherited(name, epoch, f"the operators gave the name {name} to another identity")
+
+    def may_seal(self, name: str, owner: PublicIdentity, signer: PublicIdentity) -> bool:
+        """Whether ``signer`` is ``owner``, or has inherited what that identity has sealed under this name."""
+        if signer == owner:
+            return True
+        # An heir that has lost the name could seal new data in the name of the identity before it.
+        if self.is_retired(signer) and not self.has_held(name, signer):  # check
+            return False
+        return self.leads_to(owner.fingerprint, signer.fingerprint)
+
+    # -- chains of transfers -------------------------------------------------------------------------------------------
+
+    def is_retired(self, identity: PublicIdentity) -> bool:
+        return bool(self._steps_from(identity))
+
+    def leads_to(self, earlier: str, later: str) -> bool:
+        """Whether the fingerprint ``later`` is ``earlier``, or one of its heirs."""
+        return later == earlier or any(step.heir_fingerprint == later for step, _ in self._steps(earlier))
+
+    def has_held(self, name: str, identity: PublicIdentity) -> bool:
+        """Whether this identity had the name, or had inherited it, when it was retired."""
+        return bool(follow(walk_inheritance(name, identity.fingerprint), self.view.entry))
+
+    def steps_of(self, name: str) -> _Steps:
+        """The transfers that lead to the owner that controls this name."""
+        first = self.view.value(transferred(name))
+        return self._steps(first) if first else []
+
+    def steps_between(self, earlier: str, later: str) -> _Steps:
+        """The transfers that lead from one fingerprint to another that is not retired, if there are any. Raises
+        ``LEDGER_UNWITNESSED``."""
+        steps = self._steps(earlier) if earlier else []
+        if not steps or steps[-1][0].heir_fingerprint != later:
+            return []
+        self._require_decided(steps)
+        return steps
+
+    def chains(self, name: str, heir: str = "") -> list[list[PublicIdentity]]:
+        """The retired identities in each chain that leads to this fingerprint or the last heir, the latest first."""
+        return [self._retired_in(each) for each in follow(walk_holders(name, heir), self.view.entry)]
+
+    def holders(self, name: str) -> list[PublicIdentity]:
+        """The identity that controls this name, and the retired ones before it in the name's chains."""
+        present = self.identity(name)
+        givers = follow(walk_givers(name, present.fingerprint), self.view.entry)
+        return [present, *self._retired_in(givers)]
+
+    def rivals(self, name: str, signer: PublicIdentity) -> list[tuple[PublicIdentity, int]]:
+        """The holders that could have this name while their commands did not reach what ``signer`` has signed. Each
+        comes with the leaf at which its chain has joined the signer's."""
+        holders = self.holders(name)
+        own = self._arrivals(signer)
+        since: dict[str, int] = {}
+        for holder in holders:
+            for step, mark in self._steps_from(holder):
+                # The ledger does not show since when an identity has had its own name.
+                leaf = 0 if step.heir == name else mark.index
+                since[step.heir_fingerprint] = min(leaf, since.get(step.heir_fingerprint, leaf))
+        rivals = []
+        for holder in holders:
+            other = self._arrivals(holder)
+            joined = min((max(own[each], other[each]) for each in own if each in other), default=MAX_INTEGER)
+            if signer.fingerprint not in other and since.get(holder.fingerprint, 0) < joined:
+                rivals.append((holder, joined))
+        return rivals
+
+    def _arrivals(self, identity: PublicIdentity) -> dict[str, int]:
+        """The leaf at which this identity's chain has reached each fingerprint. A step without a leaf comes last."""
+        heirs = {step.heir_fingerprint: mark.index or MAX_INTEGER for step, mark in self._steps_from(identity)}
+        return {identity.fingerprint: 0, **heirs}
+
+    def _retired_in(self, chain: Sequence[str]) -> list[PublicIdentity]:
+        transfers = (self.view.entry(transfer_topic(each)) for each in chain)
+        return [Transfer.read(peek_bulletin(each.content)).identity for each in transfers if each is not None]
+
+    def _steps_from(self, identity: PublicIdentity) -> _Steps:
+        return self._steps(identity.fingerprint)
+
+    def _steps(self, fingerprint: str) -> _Steps:
+        return steps_from(fingerprint, self.view.entry)
+
+    def _require_decided(self, steps: _Steps) -> None:
+        for step, mark in steps:
+            if not self.view.is_decided(mark):
+                raise undecided(f"the transfer of {step.owner}")
+
+
+def of_another(name: str, identity: PublicIdentity, present: PublicIdentity) -> RefusedError:
+    return RefusedError(
+        Reason.UNKNOWN_OWNER,
+        f"this belongs to another identity of {name}",
+        expected=present.fingerprint[:16],
+        actual=identity.fingerprint[:16],
+        next_step="Only a transfer passes it on; see `keyquorum identity transfer --help`.",
+    )
+
+
+def not_inherited(name: str, epoch: Epoch, why: str, advice: str = "") -> RefusedError:
+    allowed = "Operators can transfer it" if epoch.policy.recoverable else "Its policy lets only that owner transfer it"
+    return RefusedError(
+        Reason.POLICY,
+        f"{why}, and what {name} had under key {epoch.key_id} epoch {epoch.epoch} was not passed on",
+        next_step=f"{allowed}. For new data, ask an operator to run `keyquorum key rotate {epoch.key_id}`.{advice}",
+    )

@@ -1,0 +1,67 @@
+"""What the checks give to :mod:`keyquorum_custodian.keys.seeds`, the one module that uses seeds.
+
+Invariants:
+
+- Only this package makes a permit, and only after all checks of its action have passed.
+- A permit names all that may be computed. It is used at once, and is never stored.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from keyquorum_core.attestation.appraisal import Appraisal
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.policy.engine import Decision
+from keyquorum_core.release.key_request import KeyRequest
+from keyquorum_core.release.protocol import Leaf
+from keyquorum_custodian.decide.records import Held
+
+__all__ = ["Data", "EndorsementPermit", "ReleasePermit", "StepPermit"]
+
+
+@dataclass(frozen=True, slots=True)
+class Data:
+    """The verified data sets of a request, each with its grant. ``digest`` is that of their exact bytes."""
+
+    digest: bytes
+    sets: tuple[tuple[DataSetHeader, Grant | None], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ReleasePermit:
+    """The share for ``context``, and the parts of ``data``, may be sealed to the key ``recipient``."""
+
+    signed: Manifest | KeyRequest
+    subject: bytes
+    """The digest of ``signed``."""
+    context: bytes
+    epoch: Held
+    data: Data
+    recipient: bytes
+    appraisal: Appraisal | None
+    """None if the recipient is the owner."""
+    leaf: Leaf
+    leaf_hash: bytes
+    decision: Decision
+    is_counted: bool
+    """Whether it counts for the owner's quota."""
+    now: int
+
+
+@dataclass(frozen=True, slots=True)
+class EndorsementPermit:
+    """The public sealing keys of this epoch may be endorsed, for new data until the unix time ``not_after``."""
+
+    epoch: Held
+    not_after: int
+
+
+@dataclass(frozen=True, slots=True)
+class StepPermit:
+    """The next step of this ceremony may use the seeds of its key."""
+
+    plan: CeremonyPlan

@@ -1,0 +1,52 @@
+"""Whether this custodian endorses an epoch's sealing key for new data (docs/spec/data-set.md).
+
+Invariant: new data is sealed only to the newest epoch of a real key, whose seeds only the present custodians hold.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from keyquorum_core.datasets.sealing_key import require_sealable
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.quorum import Quorum
+from keyquorum_custodian.decide.permits import EndorsementPermit
+from keyquorum_custodian.decide.records import Held
+from keyquorum_custodian.decide.release.checks import Checks
+
+__all__ = ["end_date", "for_new_data", "permit_endorsement"]
+
+_SHORTEST: Final = 3600
+_LONGEST: Final = 366 * 86400
+
+
+def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> Held:
+    """The epoch, if it is active. The caller has checked that this custodian has read the ledger, and recently."""
+    checks.require_roster(now)  # the next one could remove a holder of its seeds
+    checks.own.restored.require_served(key_id, number)
+    epoch = checks.own.epochs.active(key_id, number)
+    # Its file would have the right fingerprint, and the coordinator may erase a canary at any time.
+    if epoch.policy.canary:
+        raise RefusedError(Reason.CANARY, "no data can be sealed to a canary key", next_step="Use another key.")
+    epoch.require_active()
+    return epoch
+
+
+def permit_endorsement(checks: Checks, epoch: Held, certified: Quorum, now: int) -> EndorsementPermit:
+    """``certified`` is the rule in the certificate of an epoch from :func:`for_new_data`."""
+    sources = checks.control.sources
+    require_sealable(sources.roster.quorum_of(), epoch.suite)
+    # New data could be sealed to seeds that a removed custodian has.
+    if any(sources.roster_views().each(lambda view: view.roster.quorum_of() != certified)):
+        raise RefusedError(
+            Reason.QUORUM_RULE,
+            "the key has another committee or quorum rule than the roster",
+            next_step=f"Ask an operator to renew the key: keyquorum key rotate {epoch.key_id} --fresh",
+        )
+    return EndorsementPermit(epoch, end_date(epoch, now))
+
+
+def end_date(epoch: Held, now: int) -> int:
+    """Until when data may be sealed to an epoch: its policy keeps it that long even if it is retired now, unless it
+    keeps epochs for less than an hour."""
+    return now + min(max(epoch.policy.retain_seconds, _SHORTEST), _LONGEST)

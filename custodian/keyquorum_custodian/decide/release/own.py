@@ -1,0 +1,71 @@
+"""What the checks of a release know of this custodian itself, beside the views.
+
+Invariant: the coordinator cannot write these records. They hold what this custodian has seen, counted and answered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.revocations import Revocations
+from keyquorum_custodian.decide.owners.files import AddedByAdmin, Requests
+from keyquorum_custodian.decide.records import Epoch, HeldEpochs, Restored
+from keyquorum_custodian.decide.release.quota import Quota
+from keyquorum_custodian.decide.release.request import Inclusion
+
+__all__ = ["DataEpochs", "OldRevocations", "Own", "Withdrawals", "Witnessed"]
+
+
+class Witnessed(Protocol):
+    """The checkpoints that this custodian has accepted. Each extends the one before it."""
+
+    @property
+    def log(self) -> str: ...
+
+    def require_included(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
+        """An accepted tree has this leaf."""
+
+    def require_shown(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
+        """As :meth:`require_included`. This custodian has also read every leaf, a quorum has cosigned the log within
+        ``max_cosignature_age``, and a deciding set within ``max_decision_age``."""
+
+
+class Withdrawals(Protocol):
+    """The operators' revocations, accumulated over all views."""
+
+    def current(self) -> Revocations:
+        """Raises an error if the accepted list is not valid now, or may be incomplete."""
+
+    def require_unlisted(self, target: str, subject: str) -> None:
+        """Needs no valid list."""
+
+
+class OldRevocations(Protocol):
+    """The grants and services that owners have revoked here in the way of release 0.2."""
+
+    def has(self, owner: str, grant_id: str) -> bool: ...
+
+    def require_covered(self, owner: str, what: str, issued_at: int) -> None:
+        """The list began before this time."""
+
+
+class DataEpochs(Protocol):
+    def in_use(self, header: DataSetHeader) -> Epoch:
+        """The epoch of a header, also one from before this custodian joined. Raises an error if it has ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class Own:
+    id: str
+    epochs: HeldEpochs
+    restored: Restored
+    witness: Witnessed
+    withdrawn: Withdrawals
+    requests: Requests
+    added: AddedByAdmin
+    quota: Quota
+    has_answered: Callable[[bytes], bool]
+    """Whether a release with this leaf hash is recorded."""

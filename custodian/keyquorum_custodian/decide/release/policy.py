@@ -1,0 +1,167 @@
+"""This custodian's own Cedar policies (docs/spec/policy.md). :class:`PolicySeat` in core makes each decision.
+
+Invariants:
+
+- The policy of every view must permit an action, with the lists and the approvals of that view.
+- Without a valid policy, or with a clock that was set back, nothing is permitted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final, TypeVar
+
+from keyquorum_core.attestation.appraisal import Appraisal
+from keyquorum_core.cache import Cache
+from keyquorum_core.operators.bulletin import BulletinKind
+from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
+from keyquorum_core.policy.engine import Decision, PolicyEngine
+from keyquorum_core.policy.facts import (
+    NEVER_INSPECTED,
+    DataFacts,
+    Entity,
+    JobFacts,
+    QuorumFacts,
+    Seat,
+    WorkerFacts,
+)
+from keyquorum_core.policy.lists import ControlledList
+from keyquorum_core.policy.requests import Situation
+from keyquorum_core.policy.seat import PolicySeat, SteadyTime
+from keyquorum_core.revocations import Revocations
+from keyquorum_custodian.decide.release.approvals import Approvers
+from keyquorum_custodian.decide.views import Sources, View
+
+__all__ = ["Policies", "policy_kinds", "worker_facts"]
+
+T = TypeVar("T")
+_GPU: Final = "nvidia-gpu"
+_LISTS: Final = {"export": EXPORT, "sanctions": SANCTIONS}
+_KEPT_WORKERS: Final = 1024
+_HOW_TO_INSTALL: Final = (
+    "Sign policies with `keyquorum policy sign`. Then run `keyquorum-custodian install FILE --dir DIR`."
+)
+
+
+def policy_kinds(seat: Seat) -> tuple[BulletinKind[object], ...]:
+    """The kinds of bulletin for this custodian's policies and lists."""
+    return (policy_kind(seat), EXPORT, SANCTIONS)
+
+
+def worker_facts(appraisal: Appraisal, now: int = NEVER_INSPECTED) -> WorkerFacts:
+    """The facts about a worker that policies can use, from its evidence and from the inventory.
+
+    Without ``now`` (unix seconds), no inspection is recent.
+    """
+    inspection = appraisal.machine.inspection
+    return WorkerFacts(
+        hardware=",".join(sorted(map(str, appraisal.hardware))),
+        region=appraisal.region,
+        provider=appraisal.provider,
+        evidence=appraisal.types,
+        machine=appraisal.machine.name,
+        model=appraisal.machine.model,
+        products=tuple(item.product for item in appraisal.items if item.type != _GPU),
+        gpu_models=tuple(chip for item in appraisal.items if item.type == _GPU for chip in item.product.split(", ")),
+        tcb={f"{item.type}.{component}": level for item in appraisal.items for component, level in item.tcb.items()},
+        development=appraisal.development,
+        images=appraisal.images,
+        processors=tuple(item.processor for item in appraisal.items if item.processor),
+        inspected_by="" if inspection is None else inspection.by,
+        inspection_age_days=NEVER_INSPECTED if inspection is None else inspection.age_days(now),
+    )
+
+
+class _InView:
+    """The policy and the lists of one view, as a :class:`PolicySeat` reads them."""
+
+    view: View
+
+    def __init__(self, seat: Seat) -> None:
+        self._policy = policy_kind(seat)
+
+    def engine(self) -> PolicyEngine | None:
+        found = self.view.document(self._policy)
+        return None if found is None else found.value
+
+    def list_named(self, name: str) -> ControlledList | None:
+        found = self.view.document(_LISTS[name])
+        return None if found is None else found.value
+
+
+class Policies:
+    """Its methods raise the errors of :meth:`PolicySeat.decide`. A result is that of the accepted policy."""
+
+    def __init__(self, seat: Seat, quorum: QuorumFacts, sources: Sources, time: SteadyTime) -> None:
+        self.seat = seat
+        self._sources = sources
+        self._time = time
+        self._kinds = policy_kinds(seat)
+        self._documents = _InView(seat)
+        self._seat = PolicySeat(seat, quorum, self._documents, time, how_to_install=_HOW_TO_INSTALL)
+        self._workers: Cache[tuple[str, str, str, int], WorkerFacts] = Cache(_KEPT_WORKERS)
+
+    def check_recipient(
+        self, job: JobFacts, appraisal: Appraisal | None, approvers: Approvers, revocations: Revocations
+    ) -> Decision:
+        """The job's key may go to the worker of this appraisal, or to its owner if there is none. An earlier check has
+        found the release in the ledger."""
+        worker = None if appraisal is None else self._facts(appraisal)
+
+        def check(view: View) -> Decision:
+            approvals = partial(approvers.among, view, job)
+            decision = self._seat.check_release(job, worker, logged=True, approvals=approvals)
+            # A coordinator could withhold the successor of a policy that permits too much.
+            revocations.require_standing("policy", decision.bundle_digest)
+            return decision
+
+        return self._require(check)
+
+    def check_data(
+        self, data: DataFacts, job: JobFacts, appraisal: Appraisal, approvers: Approvers, revocations: Revocations
+    ) -> None:
+        """This worker may open a data set. All rules for jobs with the data's classification apply, too."""
+        worker = self._facts(appraisal)
+        self._require(lambda _: self._seat.decide(lambda situation: situation.open(data, job, worker)))
+        # A job could call itself public, and so escape the rules for jobs with this classification.
+        self.check_recipient(data.applied_to(job), appraisal, approvers, revocations)
+
+    def check_ceremony(
+        self, action: str, key_id: str, epoch: int, age: int, operators: Iterable[str], *, scheduled: bool = False
+    ) -> Decision:
+        """See :meth:`PolicySeat.check_ceremony`."""
+        asked = action, key_id, epoch, age, tuple(operators)
+        return self._require(lambda _: self._seat.check_ceremony(*asked, scheduled=scheduled))
+
+    def check_enrolment(self, enrolled: Entity, cluster: str, operators: Iterable[str]) -> Decision:
+        """See :meth:`PolicySeat.check_enrolment`."""
+        names = tuple(operators)
+        return self._require(lambda _: self._seat.check_enrolment(enrolled, cluster, names))
+
+    def in_force(self) -> tuple[PolicyEngine, Situation]:
+        """The accepted policy and its circumstances. Use it for advice only."""
+        self._documents.view = self._sources.views(*self._kinds).newest
+        return self._seat.in_force()
+
+    def all_in_force(self) -> list[tuple[PolicyEngine, Situation]]:
+        """The distinct policies and circumstances of all views, the accepted ones first."""
+        found: list[tuple[PolicyEngine, Situation]] = []
+        self._require(lambda _: found.append(self._seat.in_force()))
+        return [each for place, each in enumerate(found) if each not in found[:place]]
+
+    def _require(self, check: Callable[[View], T]) -> T:
+        def in_view(view: View) -> T:
+            self._documents.view = view
+            return check(view)
+
+        return self._sources.views(*self._kinds).require(in_view)
+
+    def _facts(self, appraisal: Appraisal) -> WorkerFacts:
+        now = self._time.now()
+        # The day is part of the key, because an inspection gets older while the evidence stays the same.
+        key = (appraisal.evidence_sha256, appraisal.reference_digest, appraisal.inventory_digest, now // 86400)
+        facts = self._workers.get(key)
+        if facts is None:
+            facts = self._workers[key] = worker_facts(appraisal, now)
+        return facts

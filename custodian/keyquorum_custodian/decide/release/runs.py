@@ -1,0 +1,75 @@
+"""Whether a grant has a run left (docs/spec/grant.md, "Runs").
+
+Invariants:
+
+- Runs are counted in the ledger, which gives all custodians the same order. With counts of their own, a coordinator
+  would ask another quorum for each run.
+- A run gets a share only if its leaf is decided, and is among the first that the grant allows.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Protocol
+
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.errors import Reason, RefusedError
+
+__all__ = ["Progress", "RunRule"]
+
+
+class Progress(Protocol):
+    """How many leaves are read, and how many of these are decided. ``since`` is when the log replaced another."""
+
+    @property
+    def read(self) -> int: ...
+
+    @property
+    def decided(self) -> int: ...
+
+    @property
+    def since(self) -> int: ...
+
+
+class RunRule(ABC):
+    """The rule, without the storage of runs."""
+
+    _progress: Progress
+
+    @abstractmethod
+    def _index(self, grant: Grant, job_id: str, recipient_sha256: str) -> int | None:
+        """The index of the first leaf of this run."""
+
+    @abstractmethod
+    def _count_before(self, grant: Grant, leaf: int) -> int: ...
+
+    def require_left(self, grant: Grant, job_id: str, recipient_sha256: str) -> None:
+        """Raises :class:`RefusedError` (``GRANT``) unless this run is, or can be, among the first ``grant.runs``."""
+        # A coordinator could continue the ledger without the runs so far.
+        if grant.issued_at < self._progress.since:
+            raise _refusal(grant, "is older than this ledger, so its runs cannot be counted")
+        index = self._index(grant, job_id, recipient_sha256)
+        if self._count_before(grant, self._progress.read if index is None else index) >= grant.runs:
+            raise _refusal(grant, f"has no runs left: it allows {grant.runs}")
+
+    def require_decided(self, grant: Grant, job_id: str, recipient_sha256: str) -> None:
+        """Raises :class:`RefusedError` (``LEDGER_UNWITNESSED``) unless a decided checkpoint contains this run."""
+        index = self._index(grant, job_id, recipient_sha256)
+        # A run that is in no leaf would not be counted.
+        if index is None:
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                f"the ledger does not show this run of grant {grant.id} yet",
+                next_step="Try again. If this repeats while all custodians serve, the coordinator must be upgraded.",
+            )
+        # Each fork of the ledger would allow all runs again.
+        if index >= self._progress.decided:
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                f"too few custodians or witnesses have cosigned this run of grant {grant.id}",
+                next_step="A new run needs a deciding set. See who is missing with `keyquorum cluster status`.",
+            )
+
+
+def _refusal(grant: Grant, why: str) -> RefusedError:
+    return RefusedError(Reason.GRANT, f"grant {grant.id} {why}", next_step="Ask the data's owner for another grant.")

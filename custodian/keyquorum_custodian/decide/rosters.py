@@ -1,0 +1,40 @@
+"""Whether this custodian's roster still lets it act.
+
+Invariants:
+
+- Nothing leaves under a roster that has expired or is revoked.
+- While the ledger has a later roster, shares still leave if that one would allow it too. Seeds and consents do not.
+"""
+
+from __future__ import annotations
+
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.times import moment
+from keyquorum_custodian.decide.views import View
+
+__all__ = ["require_in_date", "require_installed"]
+
+
+def require_in_date(view: View, now: int) -> None:
+    """Raises ``EXPIRED``."""
+    # A coordinator could hide the next roster, and keep removed operators in power for ever.
+    if now >= view.roster_ends:
+        raise RefusedError(
+            Reason.EXPIRED,
+            f"the roster (version {view.roster.version}) has expired",
+            expected=f"before {moment(view.roster_ends)}",
+            actual=moment(now),
+            next_step="The cluster's operators must sign a new roster. Then install it and restart the custodian.",
+        )
+
+
+def require_installed(view: View, installed: Roster) -> None:
+    """Raises ``ROSTER``."""
+    # Removed operators could order an erasure, and a thief of replaced keys could ask for seeds.
+    if view.roster.digest != installed.digest:
+        raise RefusedError(
+            Reason.ROSTER,
+            f"the ledger has roster {view.roster.version}, which this custodian does not use",
+            next_step="This custodian's admin must install that roster. Then propose a new ceremony.",
+        )
