@@ -10,14 +10,16 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import ClassVar, Protocol, TypeVar
 
 from keyquorum_core.ceremony.make import Seed, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import MOVES, State, Step
+from keyquorum_core.changes.epochs import erasure_of
 from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign
 from keyquorum_core.encoding.transcript import transcript
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.canary import Canary
 from keyquorum_custodian.decide.ceremonies.seat import Seat
 from keyquorum_custodian.decide.permits import StepPermit
@@ -47,6 +49,8 @@ class CeremonySeat(Seat):
 
     Methods that only open or sign statements can be called from any thread, all others from the keystore's thread.
     """
+
+    BY_LEDGER: ClassVar[bool] = True
 
     identity: Identity
     keystore: Keystore
@@ -113,6 +117,15 @@ class CeremonySeat(Seat):
     async def seeds(self, row: EpochRow | CeremonyRow) -> dict[int, Seed]:
         """See :func:`keyquorum_custodian.keys.seeds.for_step`."""
         return await seeds.for_step(self.permit, self.keystore, row, self.work)
+
+    def consent(self, plan: CeremonyPlan) -> bytes:
+        """This custodian's consent to a checked plan for an erasure."""
+        # If it named a notice from a lost log, the coordinator could enter that one after a later notice.
+        return sign_bulletin(erasure_of(plan, self.changes), [self.identity])
+
+    def check_consents(self, plan: CeremonyPlan, envelopes: list[bytes]) -> None:
+        """Consents alone do not show that no notice came after them. So only the ledger's decision erases."""
+        raise UnavailableError(Reason.LEDGER_UNWITNESSED, "the ledger has not decided on this erasure")
 
     def open_from(self, envelope: bytes, payload_type: str, custodian: str, what: str) -> bytes:
         """The payload of a statement, after checking the signature with ``custodian``'s key in the roster in force."""

@@ -20,19 +20,14 @@ import hashlib
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.destroy import (
-    CONSENT_TYPE,
     DESTRUCTION_RECEIPT_TYPE,
-    Consent,
     DestructionReceipt,
-    check_consents,
 )
-from keyquorum_core.ceremony.make import refused
 from keyquorum_core.ceremony.plan import CeremonyPlan, check_date
 from keyquorum_core.ceremony.states import State, Step
-from keyquorum_core.changes.epochs import Erasure, erasure_of
-from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.changes.epochs import Erasure
+from keyquorum_core.errors import KeyquorumError, StateError
 from keyquorum_core.legacy.epoch_lists import ImportedEpoch, old_epoch
-from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonySeat, wrong_state
 from keyquorum_custodian.decide.ceremonies.destroying import was_stopped
 from keyquorum_custodian.keys.epochs import load_epoch
@@ -51,11 +46,7 @@ class Destroying:
     def propose(self, row: CeremonyRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan, and return this custodian's signed consent. ``fresh``: the row is not stored yet."""
         seat = self._seat
-        if seat.changes.cluster_id:
-            # If the consent named a kept notice, the coordinator could enter that one after a later notice.
-            answer = sign_bulletin(erasure_of(plan, seat.changes), [seat.identity])
-        else:
-            answer = seat.sign(CONSENT_TYPE, Consent(plan.digest, seat.me).to_payload())
+        answer = seat.consent(plan)
         with seat.keystore.transaction():
             if fresh:
                 seat.keystore.insert_ceremony(row, seat.now())
@@ -82,11 +73,8 @@ class Destroying:
             # A coordinator could keep the consents, and erase when owners need the epoch again.
             # Redundant: Steps checks the date before each step. It is repeated because an erasure cannot be undone.
             check_date(plan, seat.now())
-            # Consents alone do not show that no notice came after them.
-            if seat.changes.cluster_id:
-                raise UnavailableError(Reason.LEDGER_UNWITNESSED, "the ledger has not decided on this erasure")
             # Some custodians could erase their seeds, although another one refuses.
-            self._check_consents(plan, consents)
+            seat.check_consents(plan, consents)
             seat.epochs.remove(plan.key_id, plan.epoch)
             try:
                 self._erase(plan.key_id, plan.epoch, row)
@@ -136,15 +124,6 @@ class Destroying:
                 self._erase(key_id, epoch, None)
                 with contextlib.suppress(StateError):  # as in `carry_out`
                     seat.keystore.scrub()
-
-    def _check_consents(self, plan: CeremonyPlan, envelopes: list[bytes]) -> None:
-        stated: dict[str, Consent] = {}
-        for envelope in envelopes:
-            consent = self._seat.open_said(envelope, CONSENT_TYPE, Consent.parse, "consent")
-            if consent.custodian in stated:
-                raise refused(f"there are two consents of {consent.custodian}", [consent.custodian])
-            stated[consent.custodian] = consent
-        check_consents(plan, [custodian.id for custodian in self._seat.roster.custodians], stated)
 
     def _erase(self, key_id: str, number: int, row: CeremonyRow | None) -> None:
         store, now = self._seat.keystore, self._seat.now()

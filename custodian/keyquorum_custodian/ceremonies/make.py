@@ -299,8 +299,7 @@ class Making:
         # Redundant: the checks above leave only states that may become active. It keeps the table in charge.
         check_move(row, State.ACTIVE)
         # Otherwise a coordinator could give some custodians an epoch that the others never see.
-        if seat.changes.cluster_id:
-            seat.require_decided(found)
+        seat.require_decided(found)
         await self._enter(found, compact(certificate, make.MAX_CERTIFICATE), row, durable)
 
     def _lost(self, row: CeremonyRow) -> StateError:
@@ -343,7 +342,7 @@ class Making:
 
     def _is_bound(self, kind: Kind) -> bool:
         """Whether the new seeds depend on the headers. The plan names the roster, so all participants agree on this."""
-        return kind is Kind.ROTATE and bool(self._seat.roster.cluster_id)
+        return kind is Kind.ROTATE and self._seat.BY_LEDGER
 
     def _open(self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
         return self._seat.open_said(envelope, payload_type, kind.parse, kind.NAME)

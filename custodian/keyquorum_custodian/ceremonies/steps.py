@@ -135,9 +135,7 @@ class Steps:
         roster = self._seat.roster
         work = on_the_spot if len(envelope) <= SHORT_PLAN else self._seat.work
         operators = roster.operator_identities()
-        ordered = await work(
-            open_plan, envelope, operators, roster.operator_threshold, by_ledger=bool(roster.cluster_id)
-        )
+        ordered = await work(open_plan, envelope, operators, roster.operator_threshold, by_ledger=self._seat.BY_LEDGER)
         async with self._turn(ordered.plan.key_id):
             return await self._propose(ordered, certificate, rosters)
 

@@ -76,7 +76,7 @@ class Reader:
         """The last leaves that were read, each group with the tree before it."""
         self._told = False
         self.transitions: Transitions | None = None
-        """If the ledger decides, nothing is decided without them."""
+        """Nothing is decided without them."""
         self.on_tail: Callable[[int, Sequence[bytes]], None] = lambda first, leaves: None
         """Gets the verified leaves that came with a checkpoint, after the number of the first one."""
         witness.follower = self
@@ -106,19 +106,19 @@ class Reader:
 
     def apply_pending(self) -> None:
         """Call the listeners, unless all have applied what was read. Raises their errors."""
-        if self.changes.cluster_id and not self._told:
+        if not self._told:
             self._tell()
             self._advance_time()
 
     def require_complete(self) -> None:
-        """If the ledger decides, raises ``LEDGER_UNWITNESSED`` unless every accepted leaf was read, ``ROSTER`` for
+        """Raises ``LEDGER_UNWITNESSED`` unless every accepted leaf was read, ``ROSTER`` for
         two rosters of one version, and ``LEDGER_ROLLBACK`` for a new log that waits for this custodian's admin."""
         # After a crash or a listener's error, a restriction could be read but not applied.
         self.apply_pending()
         # The ledger's roster could withdraw what the installed one trusts.
         self.rivals.require_none()
         # An unread leaf could be a revocation.
-        if self.changes.cluster_id and self.read < self._witness.size:
+        if self.read < self._witness.size:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 "this custodian has not read the whole ledger yet",
@@ -141,12 +141,12 @@ class Reader:
         return self.transitions is None or self.transitions.trusts_log()
 
     def require_current(self, now: int) -> None:
-        """If the ledger decides, raises ``LEDGER_UNWITNESSED`` unless this custodian would know of a decided change.
+        """Raises ``LEDGER_UNWITNESSED`` unless this custodian would know of a decided change.
 
         Whatever gives out seeds, or vouches for a key or an owner, must call this before it reads the state.
         The gate checks the same.
         """
-        if not self.changes.cluster_id or self._witness.vouchers is None:
+        if self._witness.vouchers is None:
             return
         self._witness.require_quiet()
         self.require_complete()
@@ -194,14 +194,12 @@ class Reader:
         # With cosignatures from before the installation, the coordinator could make a rival final.
         if self.rivals.is_found():  # check
             return
-        decided = before = self.decided
-        if self.transitions is not None:
-            decided = self.transitions.decided(self.read, self._witness.size)
-        elif not self.changes.cluster_id and before < self.read:
-            decided = min(self.read, self._witness.decided_size)
-        if decided > before:
+        if (decided := self._decided_now()) > self.decided:
             self._store_decided(decided)
         self._advance_time()
+
+    def _decided_now(self) -> int:
+        return 0 if self.transitions is None else self.transitions.decided(self.read, self._witness.size)
 
     def _advance_time(self) -> None:
         # This comes last, so that a crash leaves no current view whose decisions are not stored and carried out.
@@ -264,8 +262,8 @@ class Reader:
                 self.runs.count(index, run)
             elif (change := Change.recognise(leaf)) is not None:
                 content = content_of(change.content_sha256)
-                # Without the content or the cluster's id, this custodian could judge otherwise than the others.
-                if content is None or not self.changes.cluster_id:
+                # Without the content, this custodian could judge otherwise than the others.
+                if content is None:
                     return index - first
                 # Once it is decided, no log could have the installed roster any more.
                 if self.rivals.stops_at(change, content):  # check

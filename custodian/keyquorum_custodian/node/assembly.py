@@ -23,7 +23,6 @@ from keyquorum_core.workloads import ISSUERS
 from keyquorum_custodian.backup.rejoin import Restoration
 from keyquorum_custodian.canary import Canary
 from keyquorum_custodian.ceremonies.consents import OpenConsents
-from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ceremonies.steps import Ceremonies
 from keyquorum_custodian.config import CustodianConfig, load_config
@@ -46,12 +45,12 @@ from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore
 from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.legacy.older_list import OlderList
+from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.legacy.upgrade import served_before
 from keyquorum_custodian.node.folder import check_folder
@@ -74,7 +73,7 @@ from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.awaited_owners import AwaitedOwners
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
-from keyquorum_custodian.trust.data_notices import DataNotices, needing, release_in_words
+from keyquorum_custodian.trust.data_notices import needing, release_in_words
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
@@ -118,6 +117,7 @@ class _Assembly:
         self.now = int(clock())
         self.own = check_folder(config, store, self.now)
         self.roster = self.own.roster
+        self.protocol = protocol_of(self.roster)
         self._open_documents()
         self._open_keys()
         self._open_ledger()
@@ -152,17 +152,17 @@ class _Assembly:
             self.clock,
             max_age=self.config.max_cosignature_age,
             max_decision_age=self.config.max_decision_age,
-            by_ledger=bool(roster.cluster_id),
+            by_ledger=self.protocol.by_ledger,
             on_alarm=_say,
             may_cosign=self.restore_state.require_proved,
         )
-        self.reader = Reader(self.store, self.witness, roster.cluster_id, self.clock)
+        self.reader = self.protocol.reader(self.store, self.witness, roster.cluster_id, self.clock)
         self.changes = self.reader.changes
         self.changes.installed = roster
         self.approvals = Approvals(self.store, (), self.clock)
         self.decisions: Decisions | None = None
         new_log = NewLog(self.store, self.changes, self.approvals, self.clock)
-        if roster.cluster_id and self.witness.vouchers is not None:
+        if self.protocol.by_ledger and self.witness.vouchers is not None:
             self.reader.transitions = self.decisions = Decisions(
                 self.config.id,
                 roster,
@@ -286,7 +286,7 @@ class _Assembly:
         ]
 
     def _open_ceremonies(self) -> None:
-        self.seat = CeremonySeat(
+        self.seat = self.protocol.seat(
             me=self.config.id,
             identity=self.own.identity,
             roster=self.roster,
@@ -310,16 +310,14 @@ class _Assembly:
         self.changes.offers.append(self.consents.offers)
 
     def _open_notices(self) -> None:
-        ledger_decides = bool(self.roster.cluster_id)
-        listed = self._owners(require_listed) if ledger_decides else self.owners
+        listed = self._owners(require_listed) if self.protocol.by_ledger else self.owners
         of_signers = Control(listed, self.sources)
-        self.notices = DataNotices(
+        self.notices = self.protocol.notices(
             self.store,
             of_signers,
             self.withdrawn,
             members=TeamMembers(of_signers, self.requests, self.withdrawn.require_signer),
             cluster=self.config.cluster,
-            ledger_decides=ledger_decides,
             me=self.config.id,
             identity=self.own.identity,
             clock=self.clock,

@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from keyquorum_core.ceremony.plan import MAX_SKIPPED, CeremonyPlan
-from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, Kind, State
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.ceremony.states import PLAN_SKEW
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -27,13 +27,11 @@ from keyquorum_core.job.data_notice import (
     SLOTS_PREFIX,
     DataNotice,
 )
-from keyquorum_core.legacy.signed_notices import read_notice, sign_receipt
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.owners.team_members import TeamMembers
 from keyquorum_custodian.keystore.database import number
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_runtime.timestamps import utc
 
@@ -47,8 +45,6 @@ __all__ = [
     "unregistered",
 ]
 
-_MAX_FILES: Final = 100_000
-"""Files of one owner under one key. They include files that are no longer registered, until the epoch is destroyed."""
 _ANY: Final = "SELECT 1 FROM data_notices WHERE key_id = ? AND owner = ? LIMIT 1"
 _SET: Final = (
     "INSERT INTO data_notices SELECT ?, ?, ?, value, ?, ? FROM json_each(?) WHERE true"
@@ -118,7 +114,6 @@ class DataNotices:
         *,
         members: TeamMembers,
         cluster: str,
-        ledger_decides: bool,
         me: str,
         identity: Identity,
         clock: Callable[[], float],
@@ -128,32 +123,13 @@ class DataNotices:
         self._withdrawn = withdrawn
         self._members = members
         self._cluster = cluster
-        self._ledger_decides = ledger_decides
         self._me = me
         self._identity = identity
         self._clock = clock
 
     def keep(self, envelope: bytes) -> bytes:
-        """Store a notice, and return this custodian's signed receipt. Repeating it changes nothing.
-
-        Raises :class:`MalformedError`, and :class:`RefusedError` or :class:`StateError`: ``UNKNOWN_OWNER``,
-        ``SIGNATURE…``, ``REVOKED``, ``NOT_YET_VALID``, ``UNKNOWN_KEY``, ``KEY_STATE`` (the epoch is destroyed) and
-        ``QUOTA``.
-        """
-        # A receipt would promise what only the order in the ledger can.
-        if self._ledger_decides:
-            raise RefusedError(Reason.UNSUPPORTED, "data notices enter the ledger now", next_step="Upgrade the client.")
-        unverified, notice = read_notice(envelope)
-        owner = self._control.identity(notice.owner)
-        unverified.open(owner, DataNotice.NAME)
-        self._withdrawn.current().require_standing("owner", owner.fingerprint)
-        notice.check_time(int(self._clock()))
-        self._check_epoch(notice)
-        with self._keystore.transaction():
-            self._store(notice, notice.owner)
-            if notice.files:
-                self._check_quota(notice)  # a refusal undoes the transaction
-        return sign_receipt(notice, self._me, self._identity)
+        """A receipt would promise what only the order in the ledger can. Raises ``UNSUPPORTED``."""
+        raise RefusedError(Reason.UNSUPPORTED, "data notices enter the ledger now", next_step="Upgrade the client.")
 
     def keep_entered(self, entered: Notice, leaf: int, entered_after: int = 0, decided: bool = True) -> None:
         """Store the notice in this leaf of the ledger, which came after the unix time ``entered_after``. Until it is
@@ -228,40 +204,9 @@ class DataNotices:
         except KeyquorumError:
             return False
 
-    def _check_epoch(self, notice: DataNotice) -> None:
-        newest = self._keystore.newest_epoch(notice.key_id)
-        # This custodian may have missed the newest epochs.
-        if notice.cluster != self._cluster or newest is None or notice.epoch > newest.epoch + MAX_SKIPPED:
-            raise RefusedError(
-                Reason.UNKNOWN_KEY,
-                "the data notice is about a key or epoch that this custodian does not know",
-                expected=f"a key of cluster {self._cluster}",
-                actual=f"{notice.key_id} epoch {notice.epoch} of cluster {notice.cluster}",
-            )
-        row = self._keystore.epoch(notice.key_id, notice.epoch)
-        if (row is not None and row.state == DESTROYED) or self._has_consented(notice):
-            raise StateError(
-                Reason.KEY_STATE,
-                f"it is too late for a data notice: key {notice.key_id} epoch {notice.epoch} is being destroyed",
-                expected="an epoch that is active or retired",
-                actual="destroyed, or this custodian has agreed to it",
-                next_step="Rewrap the files at once: keyquorum data rewrap FILE",
-            )
-
-    def _has_consented(self, notice: DataNotice) -> bool:
-        """Whether this custodian has agreed to destroy the epoch, and the others may still erase it for that reason."""
-        oldest = int(self._clock()) - PLAN_LIFETIME - PLAN_SKEW
-        return any(
-            row.kind is Kind.DESTROY
-            # A cancellation does not take the signed consent back.
-            and (row.cancelled_from or row.state) in (State.PROPOSED, State.ERASED)
-            and CeremonyPlan.parse(row.plan).created_at >= oldest
-            for row in self._keystore.ceremonies_of(notice.key_id, notice.epoch)
-        )
-
     def _store(self, notice: DataNotice, owner: str, decided: bool = True) -> None:
         where = notice.key_id, owner, notice.epoch
-        if notice.change == POSTPONE and self._ledger_decides:
+        if notice.change == POSTPONE:
             # As for a registration: an earlier withdrawal with a later date must not undo a confirmed postponement.
             self._keystore.change(_KEEP_UNTIL, *where, notice.number, notice.until, decided)
             if decided:
@@ -269,17 +214,22 @@ class DataNotices:
             elif notice.until:
                 # A continuation could leave it out, and take an earlier withdrawal of the stored date.
                 self._set(notice, owner, [f"until {notice.number}"], notice.until)
-        elif notice.change == POSTPONE:
-            self._set(notice, owner, ["until"], notice.until)
-        elif notice.change == REGISTER and self._ledger_decides:
+        elif notice.change == REGISTER:
             # Its signer was told that the epoch is kept. An earlier release with a later date must not undo that.
             self._keystore.change(_KEEP, *where, notice.number, json.dumps(notice.files))
-        elif not notice.files:
+        else:
+            self._store_files(notice, owner)
+
+    def _store_files(self, notice: DataNotice, owner: str) -> None:
+        """For each file, the notice with the highest number counts."""
+        if not notice.files:
             self._set(notice, owner, ["all"], 0)
             self._keystore.change(
                 "DELETE FROM data_notices WHERE key_id = ? AND owner = ? AND epoch = ? AND length(subject) = 64"
                 " AND number < ? AND subject NOT LIKE ?",
-                *where,
+                notice.key_id,
+                owner,
+                notice.epoch,
                 notice.number,
                 f"{SLOTS_PREFIX}%",
             )
@@ -308,19 +258,6 @@ class DataNotices:
             notice.epoch,
         )
         return number(rows[0][0]) if rows else 0
-
-    def _check_quota(self, notice: DataNotice) -> None:
-        query = "SELECT count(*) FROM data_notices WHERE key_id = ? AND owner = ? AND length(subject) = 64"
-        known = number(self._keystore.select(query, notice.key_id, notice.owner)[0][0])
-        if known > _MAX_FILES:
-            raise RefusedError(
-                Reason.QUOTA,
-                f"owner {notice.owner} has registered too many files under key {notice.key_id}",
-                expected=f"at most {_MAX_FILES}",
-                actual=known,
-                next_step="The epoch stays while any file is registered. To keep it for the others, ask for a date with"
-                " `keyquorum data postpone`.",
-            )
 
 
 def _apart(owner: str, identity: PublicIdentity) -> str:

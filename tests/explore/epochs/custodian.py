@@ -25,7 +25,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.ceremonies import following
-from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ceremonies.make import Making
@@ -43,6 +42,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger import changes as ledger
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.server.calls import description, statements
 from tests.explore.epochs.cluster import KEY, NOW, SEED, Cluster, Epoch
@@ -242,7 +242,7 @@ class Custodians:
                 epochs.add(HeldEpoch(Facts.of(epoch.certificate, self._seeds), {}, row.retired_at), NOW)
         restore_state = SimpleNamespace(restored=False, mark=None, withheld={}, require_proved=_passes)
         identity, clock = cluster.identities[self._me], lambda: NOW
-        seat = CeremonySeat(
+        seat = protocol_of(roster).seat(
             me=self._me,
             identity=identity,
             roster=roster,

@@ -62,7 +62,7 @@ class _Keeper(Custodian):
         control = SimpleNamespace(has_held=lambda *_: True, earlier=lambda _: (), is_retired=lambda _: False)
         unused = dict.fromkeys(("withdrawn", "cluster", "me", "identity"))
         members = SimpleNamespace(was_revoked=lambda *_, **__: False, had_left=lambda *_, **__: False)
-        notices = DataNotices(self.disk, control, **unused, members=members, ledger_decides=True, clock=lambda: NOW)
+        notices = DataNotices(self.disk, control, **unused, members=members, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase
         seat = SimpleNamespace(changes=self.changes, sources=self.sources, keystore=self.disk, now=lambda: NOW)
         seat.needing = partial(needing, self.disk)

@@ -16,7 +16,7 @@ from keyquorum_core.operators.recovery import WAITING_SECONDS
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.decide.owners.members import require_member
 from keyquorum_custodian.transitions.requests import Requests
-from keyquorum_custodian.trust import data_notices, owners
+from keyquorum_custodian.trust import owners
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.owners import Owners, add_owner
 from keyquorum_custodian.trust.roster_files import read_next
@@ -87,7 +87,7 @@ def test_notices_that_a_custodian_gives_no_receipt_for(committee, monkeypatch):
     committee.generate()
     node, envelope = committee.open("ch-1"), sign_notice(NOTICE, committee.owner.identity)
     with monkeypatch.context() as patch:
-        patch.setattr(data_notices, "_MAX_FILES", 0)
+        patch.setattr("keyquorum_custodian.legacy.notices._MAX_FILES", 0)
         refused(Reason.QUOTA, node.data_notices.keep, envelope)
     assert dependents(node.keystore, "key-1") == ()
     Destroy(committee, "key-1", 1).approve().erase()

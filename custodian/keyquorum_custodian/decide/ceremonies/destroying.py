@@ -10,7 +10,7 @@ Invariants:
 from __future__ import annotations
 
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_order, check_plan
-from keyquorum_core.changes.epochs import Erasure, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import Erasure, epoch_topic
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.signed_notices import lost_keepers
 from keyquorum_core.operators.roster import Roster
@@ -72,7 +72,7 @@ def _require_past(seat: Seat, plan: CeremonyPlan) -> None:
     if plan.ordered_by is not OrderedBy.POLICY:
         return
     own = seat.keystore.newest_epoch(plan.key_id)
-    newest = max(0 if own is None else own.epoch, _last_decided(seat, plan.key_id))
+    newest = max(0 if own is None else own.epoch, seat.last_decided(plan.key_id))
     # The coordinator could collect all consents for an epoch before it is made, and erase it while it is active.
     if newest <= plan.epoch:
         raise StateError(
@@ -93,10 +93,8 @@ def _retired_at(seat: Seat, row: EpochRow) -> int | None:
     # A liar could testify that an active epoch was retired long ago, and so have it erased.
     if seat.restore_state.mark is not None:
         return None
-    if not seat.sources.log.cluster_id:
-        return row.retired_at
     # A certificate in a fork must not cause the erasure of the only epoch that can serve.
-    return row.retired_at if _last_decided(seat, row.key_id) > row.epoch else None
+    return row.retired_at if seat.is_replaced(row) else None
 
 
 def _check_unneeded(seat: Seat, plan: CeremonyPlan) -> None:
@@ -116,11 +114,6 @@ def _check_unneeded(seat: Seat, plan: CeremonyPlan) -> None:
             next_step="Ask the owners to rewrap their files. If the epoch must go anyway, operators order it with"
             " `keyquorum key destroy`.",
         )
-
-
-def _last_decided(seat: Seat, key_id: str) -> int:
-    topic = key_topic(key_id)
-    return topic.read(seat.sources.views().newest.decided(topic)).last
 
 
 def was_stopped(seat: Seat, erasure: Erasure) -> bool:

@@ -50,13 +50,7 @@ async def check_making(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -
             actual=plan.suite,
             next_step="Choose another suite, or install the library that it needs on every custodian.",
         )
-    # Nodes of release 0.2 could not read the certificate.
-    if plan.policy.recoverable and not seat.roster.cluster_id:
-        raise RefusedError(
-            Reason.ROSTER,
-            "a recoverable key needs a roster that names an oldest release",
-            next_step="Raise the oldest release first; see docs/guides/operator/rosters.md.",
-        )
+    seat.check_terms(plan)
     newest = seat.keystore.newest_epoch(plan.key_id)
     _check_number(seat, plan, newest)
     entered = _last_entered(seat, plan.key_id)

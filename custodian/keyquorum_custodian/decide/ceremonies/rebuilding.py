@@ -15,10 +15,7 @@ from collections.abc import Collection
 from keyquorum_core.ceremony.make import EpochCertificate, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan, check_plan
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.legacy.epoch_lists import old_epoch
-from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.decide.ceremonies.seat import Seat
 from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRow, EpochRow, cannot_give
 
@@ -67,7 +64,7 @@ def require_vouched(seat: Seat, row: CeremonyRow, certificate: EpochCertificate,
         return
     is_quorum = seat.quorum.is_qualified(set(givers) & set(seat.quorum.ids))
     # If this custodian has missed a roster, replaced keys and corrupt custodians can be a quorum.
-    if is_quorum and not _lacks_import(seat, certificate):
+    if is_quorum and seat.is_imported(certificate):
         return
     if len(row.signers) >= seat.roster.operator_threshold:
         return
@@ -80,14 +77,6 @@ def require_vouched(seat: Seat, row: CeremonyRow, certificate: EpochCertificate,
         next_step=f"If the epoch is real, operators order: keyquorum key repair {row.key_id} --epoch {row.epoch}"
         f" --custodian {seat.me}",
     )
-
-
-def _lacks_import(seat: Seat, certificate: EpochCertificate) -> bool:
-    """Whether the ledger decides, but no decided import has this certificate."""
-    if not seat.sources.log.cluster_id:
-        return False
-    topic = old_epoch(f"{certificate.plan.key_id}/{certificate.plan.epoch}")
-    return topic.read(seat.sources.views().newest.decided(topic)).certificate != certificate.digest
 
 
 async def _check_lacks(seat: Seat, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate) -> None:
@@ -146,22 +135,12 @@ async def _check_holds(seat: Seat, plan: CeremonyPlan, row: EpochRow | None, cer
             next_step=f"Run `keyquorum key repair` {'without' if expected is Kind.REPAIR else 'with'} `--replace`.",
         )
     # A rival roster could win, and the seeds would stay with a machine that never was a custodian.
-    if plan.kind is Kind.REPLACE and not _is_decided(seat, plan.target):
+    if plan.kind is Kind.REPLACE and not seat.has_decided_keys(plan.target):
         raise RefusedError(
             Reason.LEDGER_UNWITNESSED,
             f"the roster with the new keys of {plan.target} is not decided yet",
             next_step="`keyquorum cluster status` says who is missing. Order the replacement again afterwards.",
         )
-
-
-def _is_decided(seat: Seat, name: str) -> bool:
-    """Whether the decided roster has this custodian with its present keys, if the ledger decides."""
-    if not seat.sources.log.cluster_id:
-        return True
-    present = seat.roster.custodian(name)
-    decided = seat.sources.views().newest.decided(ROSTER)
-    custodians = peek_roster(decided.content).custodians if decided else ()
-    return any(each.id == name and present.has_keys_of(each) for each in custodians)
 
 
 def _require_in_plan(what: str, *, expected: object, actual: object) -> None:

@@ -14,9 +14,10 @@ from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.changes.cancellations import Ending, ceremony_topic
 from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.legacy.epoch_lists import old_key
-from keyquorum_core.operators.roster import Roster, RosterCustodian
+from keyquorum_core.legacy.epoch_lists import old_epoch, old_key
+from keyquorum_core.operators.roster import Roster, RosterCustodian, peek_roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_custodian.decide import rosters
 from keyquorum_custodian.decide.records import CeremonyRow, EpochRow, HeldEpochs, Restored, require_not_erased
@@ -156,6 +157,32 @@ class Seat:
     def require_newest_roster(self) -> None:
         """Raises ``ROSTER`` if the ledger has replaced the installed roster."""
         self.sources.roster_views().require(lambda view: rosters.require_installed(view, self.roster))
+
+    def last_decided(self, key_id: str) -> int:
+        """The number of the key's last decided epoch, or 0."""
+        topic = key_topic(key_id)
+        return topic.read(self.sources.views().newest.decided(topic)).last
+
+    # -- a cluster without an oldest release has other answers to these (``legacy.ceremonies``) ------------------------
+
+    def check_terms(self, plan: CeremonyPlan) -> None:
+        """Raises an error for a plan whose certificate some nodes could not read."""
+
+    def is_replaced(self, row: EpochRow) -> bool:
+        """Whether a decided epoch has taken the place of this retired one."""
+        return self.last_decided(row.key_id) > row.epoch
+
+    def is_imported(self, certificate: EpochCertificate) -> bool:
+        """Whether a decided import has this certificate from before the ledger's say."""
+        topic = old_epoch(f"{certificate.plan.key_id}/{certificate.plan.epoch}")
+        return topic.read(self.sources.views().newest.decided(topic)).certificate == certificate.digest
+
+    def has_decided_keys(self, name: str) -> bool:
+        """Whether the decided roster has this custodian with its present keys."""
+        present = self.roster.custodian(name)
+        decided = self.sources.views().newest.decided(ROSTER)
+        custodians = peek_roster(decided.content).custodians if decided else ()
+        return any(each.id == name and present.has_keys_of(each) for each in custodians)
 
     def require_decided(self, certificate: EpochCertificate) -> None:
         """Raise ``LEDGER_UNWITNESSED`` unless the certificate is a valid change in the decided part of the ledger."""

@@ -1,0 +1,61 @@
+"""Ceremonies in a cluster without an oldest release (docs/spec/ceremony.md).
+
+Its ledger has no changes, so nothing waits for a decision. A complete certificate makes an epoch active, and the
+consents of all custodians erase one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from keyquorum_core.ceremony.destroy import (
+    CONSENT_TYPE,
+    Consent,
+    check_consents,
+)
+from keyquorum_core.ceremony.make import EpochCertificate, refused
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.decide.records import EpochRow
+
+__all__ = ["OlderSeat"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OlderSeat(CeremonySeat):
+    BY_LEDGER: ClassVar[bool] = False
+
+    def check_terms(self, plan: CeremonyPlan) -> None:
+        # Nodes of release 0.2 could not read the certificate.
+        if plan.policy.recoverable:
+            raise RefusedError(
+                Reason.ROSTER,
+                "a recoverable key needs a roster that names an oldest release",
+                next_step="Raise the oldest release first; see docs/guides/operator/rosters.md.",
+            )
+
+    def is_replaced(self, row: EpochRow) -> bool:
+        return True
+
+    def is_imported(self, certificate: EpochCertificate) -> bool:
+        return True
+
+    def has_decided_keys(self, name: str) -> bool:
+        return True
+
+    def require_decided(self, certificate: EpochCertificate) -> None:
+        pass
+
+    def consent(self, plan: CeremonyPlan) -> bytes:
+        return self.sign(CONSENT_TYPE, Consent(plan.digest, self.me).to_payload())
+
+    def check_consents(self, plan: CeremonyPlan, envelopes: list[bytes]) -> None:
+        stated: dict[str, Consent] = {}
+        for envelope in envelopes:
+            consent = self.open_said(envelope, CONSENT_TYPE, Consent.parse, "consent")
+            if consent.custodian in stated:
+                raise refused(f"there are two consents of {consent.custodian}", [consent.custodian])
+            stated[consent.custodian] = consent
+        check_consents(plan, [custodian.id for custodian in self.roster.custodians], stated)
