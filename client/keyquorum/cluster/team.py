@@ -102,9 +102,9 @@ async def require_still_delegated(changes: Reader, manifest: Manifest, clock: Ca
 
 def _is_revoked(mark: TopicState) -> bool:
     """A lift counts only once it is decided. So a lost one does not count either."""
-    from keyquorum_core.changes.standing import REVOKED
+    from keyquorum_core.changes.standing import Standing
 
-    return bool(mark.kept) or REVOKED in (mark.newest_means, mark.decided_means)
+    return bool(mark.kept) or Standing.REVOKED in (mark.newest_means, mark.decided_means)
 
 
 def _mark(manifest: Manifest) -> Topic:

@@ -40,18 +40,15 @@ REPLACED: Final = "replaced: "
 
 
 class Vote(NamedTuple):
-    """One person's decision about a request. All members are unset before there is one."""
+    """One person's decision about a request. Both members are unset before there is one, and once it is replaced."""
 
     is_approved: bool = False
     refusal: str = ""
-    replaced_by: str = ""
 
     @staticmethod
     def parse(text: str) -> Vote:
         if text.startswith(REFUSED):
             return Vote(refusal=text.removeprefix(REFUSED))
-        if text.startswith(REPLACED):
-            return Vote(replaced_by=text.removeprefix(REPLACED))
         return Vote(is_approved=text == APPROVED)
 
 

@@ -10,7 +10,6 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 
 __all__ = [
-    "REVOKED",
     "REVOKED_POLICIES",
     "Standing",
     "first_named",
@@ -30,8 +29,6 @@ class Standing(StrEnum):
     LIFTED = "lifted"
 
 
-REVOKED: Final = "revoked"
-"""The text of :attr:`Standing.REVOKED` in statements."""
 REVOKED_POLICIES: Final[Topic[str]] = Topic("revoked-policy", "all")
 """The mark that means a digest of all revoked policy bundles. It means nothing if there are none."""
 

@@ -292,7 +292,7 @@ class Restoration:
                 if claimed.cluster_id and self._changes.index_of(claimed.digest) is None:  # check
                     continue
                 if claimed.kind in self._kinds:
-                    self._bulletins.accept(envelope, source)
+                    self._bulletins.accept(envelope, source, early=True)
 
     def _believed(self, proof: Proof, now: int) -> Proof:
         """The proof without the claims about epochs that this custodian can check by itself."""

@@ -5,7 +5,13 @@ Invariants:
 - This package imports only ``keyquorum_core``. It has no files, SQL, clocks, threads or network. It reads the ledger,
   the documents and the custodian's own records through the protocols that it declares.
 - A check returns, or raises one typed error. It sees one view. An action needs the consent of every view.
-- Seeds are used only for a permit, and only this package makes permits.
+- A share is computed, or a seed is given to a peer, only for a permit. Only this package makes permits.
+
+The caller establishes two facts first: that the ledger is read completely and recently (``ledger``), and that the admin
+has approved a ceremony (``ceremonies.steps``).
+
+Terms: a *leaf* is an entry of the ledger. A *change* is a signed leaf that sets the value of a *topic*. A *mark* is a
+value that a change sets in another topic, such as the end of a grant. A leaf is *decided* when no fork can undo it.
 
 In reading order:
 

@@ -104,7 +104,7 @@ class Versions:
     """Why its signatures no longer count."""
     pin: Pin = Pin()  # noqa: RUF009 - it is immutable
     early: str = ""
-    """The digest of the last change that was accepted before it was decided. Only a restore does that."""
+    """The digest of the last change that was accepted without a decision. Only a restore does that."""
 
     # What the ledger has.
     expected: Sequence[Accepted[Any]] = ()
@@ -240,12 +240,14 @@ class Versions:
 
     # -- a new version -------------------------------------------------------------------------------------------------
 
-    def check_next(self, bulletin: Bulletin, new: Accepted[object], source: Source, cluster_id: str, now: int) -> None:
+    def check_next(
+        self, bulletin: Bulletin, new: Accepted[object], source: Source, cluster_id: str, now: int, *, early: bool
+    ) -> None:
         """For a verified version that is not lower than the accepted one. Raises :class:`RefusedError`."""
         if new.digest != self.digest:  # otherwise new operators have signed what this custodian had accepted
             self._check_origin(bulletin, source, cluster_id)
         # A decided change replaces its predecessor even if it has expired since.
-        is_decided = source is Source.LEDGER and new.digest == self.decided
+        is_decided = source is Source.LEDGER and not early
         bulletin.check_time(min(now, bulletin.expires_at - 1) if is_decided else now)
         if self.last is not None and new.version != self.version:
             self._require_follows(self.last, new)

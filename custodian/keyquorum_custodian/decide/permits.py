@@ -2,7 +2,8 @@
 
 Invariants:
 
-- Only this package makes a permit, and only after all checks of its action have passed.
+- Only this package makes a permit. :meth:`Checks.permit` runs all checks of a release. The other two permits come from
+  the last check of their action, and each such function names the checks that its caller must run first.
 - A permit names all that may be computed. It is used at once, and is never stored.
 """
 

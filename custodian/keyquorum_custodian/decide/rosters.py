@@ -3,7 +3,8 @@
 Invariants:
 
 - Nothing leaves under a roster that has expired or is revoked.
-- While the ledger has a later roster, shares still leave if that one would allow it too. Seeds and consents do not.
+- While the ledger has a later roster, shares still leave, unless that one has expired or is revoked. Seeds and consents
+  do not.
 """
 
 from __future__ import annotations

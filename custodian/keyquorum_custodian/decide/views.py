@@ -4,7 +4,8 @@ A *view* has one value for each topic of the ledger, one version of each documen
 
 - the *newest* state of the log, with the changes that are not decided (committed) yet
 - its *decided* state, which no fork can undo
-- each of these two with the entries on top that this custodian has kept from a *lost* log
+- each of these two with entries on top that this custodian has kept from *lost* logs: one view has the first such entry
+  of each topic, the next one the second, and so on
 - in each of those, every combination of the documents that its admin has accepted and those that the ledger has
 
 Invariants:
@@ -14,7 +15,7 @@ Invariants:
 - No view has leaves that this custodian has not read. A caller first checks that it has read all, and recently.
 - A view is used at once. Whoever waits must ask for the views again.
 
-When nothing is undecided, lost or unaccepted, there is one view.
+Usually there is one view. A custodian that has ever kept entries has more, until the next log.
 """
 
 from __future__ import annotations
@@ -268,7 +269,7 @@ class Sources:
         return self._built[1]
 
     def _layers(self, size: int, *, settled: int) -> list[View]:
-        """These leaves under the entries of each lost log, and then alone."""
+        """These leaves under each layer of entries from lost logs, and then alone."""
         layers = (*range(1, self.log.lost_depth + 1), 0)
         return [View(self.log, self.roster, self.roster.expires_at, size, lost, settled) for lost in layers]
 

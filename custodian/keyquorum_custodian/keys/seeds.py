@@ -100,7 +100,7 @@ async def load(keystore: Keystore, row: EpochRow | CeremonyRow, work: Work) -> d
     found: dict[int, Seed] = {}
     for piece in keystore.seeds_in_pieces(row):
         if found:
-            await work(lambda: None)
+            await work(_nothing)
             if not keystore.select("SELECT 1 FROM seeds WHERE ceremony_id = ? LIMIT 1", row.ceremony_id):
                 raise StateError(
                     Reason.KEY_STATE, f"this custodian no longer holds epoch {row.epoch} of key {row.key_id}"
@@ -119,6 +119,10 @@ async def can_open(epoch: HeldEpoch, header: DataSetHeader) -> bool:
     except RefusedError as error:
         return error.reason is not Reason.UNSEAL
     return True
+
+
+def _nothing() -> None:
+    pass
 
 
 def _share(permit: ReleasePermit, epoch: HeldEpoch, computed: Computed | None, falsify: Falsify | None) -> bytes:

@@ -184,26 +184,32 @@ class Bulletins:
     # -- accepting -------------------------------------------------------------------------------------------------
 
     async def take(
-        self, kind: BulletinKind[T], envelope: bytes, work: Work = on_the_spot, source: Source = Source.PIN
+        self,
+        kind: BulletinKind[T],
+        envelope: bytes,
+        work: Work = on_the_spot,
+        source: Source = Source.PIN,
+        *,
+        early: bool = False,
     ) -> Accepted[T]:
         """Accept a document of ``kind``, and write it to the file of its kind. ``work`` verifies it.
 
-        Raises the reason if the document is refused.
+        ``early``: a change from the ledger may be undecided. Raises the reason if the document is refused.
         """
         slot = self._slots[kind.name]
         # With a padded file, the coordinator could make every later review fail.
         envelope = compact(envelope, MAX_BULLETIN_ENVELOPE)
-        accepted = await self._judge(slot, envelope, int(self._clock()), work, source)
+        accepted = await self._judge(slot, envelope, int(self._clock()), work, source, early=early)
         slot.problem = None
         # The keystore already has the document. If the file stays outdated, warnings() reports it.
         with contextlib.suppress(UnavailableError):
             replace_file(Path(slot.versions.path), envelope)
         return cast("Accepted[T]", accepted)
 
-    def accept(self, envelope: bytes, source: Source = Source.PIN) -> Accepted[object]:
+    def accept(self, envelope: bytes, source: Source = Source.PIN, *, early: bool = False) -> Accepted[object]:
         """:meth:`take` for a document of any kind, without a separate thread. Also raises ``BULLETIN`` if this
         custodian does not use its kind."""
-        return at_once(self.take(self.kind_of(peek_bulletin(envelope).kind), envelope, source=source))
+        return at_once(self.take(self.kind_of(peek_bulletin(envelope).kind), envelope, source=source, early=early))
 
     def kind_of(self, name: str) -> BulletinKind[object]:
         """The kind with this name. Raises ``BULLETIN`` if this custodian does not use it."""
@@ -289,7 +295,9 @@ class Bulletins:
         bulletin = verify_bulletin(envelope, versions.kind.name, by.identities, by.threshold, cluster=self._cluster)
         return bulletin, Accepted.of(bulletin, versions.kind)
 
-    async def _judge(self, slot: _Slot, envelope: bytes, now: int, work: Work, source: Source) -> Accepted[object]:
+    async def _judge(
+        self, slot: _Slot, envelope: bytes, now: int, work: Work, source: Source, *, early: bool = False
+    ) -> Accepted[object]:
         versions = slot.versions
         sha256 = hashlib.sha256(envelope).digest()
         if versions.accepted is not None and sha256 == slot.envelope_sha256:  # for example, the file that take() wrote
@@ -299,16 +307,16 @@ class Bulletins:
         check_successor(bulletin, versions.version, versions.digest)
         if versions.accepted is not None and versions.accepted.digest == new.digest:
             return versions.accepted
-        versions.check_next(bulletin, new, source, self._cluster_id, now)
+        versions.check_next(bulletin, new, source, self._cluster_id, now, early=early)
         if self._cluster_id and new.digest != versions.digest:
-            self._note_source(versions, bulletin, source)
+            self._note_source(versions, bulletin, source, early=early)
         self._keystore.save_bulletin(new.kind, new.version, new.digest, envelope, now)
         slot.envelope_sha256 = sha256
         versions.take(new, is_change=bool(bulletin.cluster_id))
         self._events.append(("bulletin accepted", {"kind": new.kind, "version": new.version, "digest": new.digest}))
         return new
 
-    def _note_source(self, versions: Versions, new: Bulletin, source: Source) -> None:
+    def _note_source(self, versions: Versions, new: Bulletin, source: Source, *, early: bool) -> None:
         if source is Source.PIN:
             # A file that names no predecessor was made from the ledger's newest change at this time.
             bases = *versions.pin.bases, new.replaces or self._in_ledger(new.kind)
@@ -318,7 +326,7 @@ class Bulletins:
                 self._keystore.put_meta(bases_name(new.kind), " ".join(pin.bases).encode())
             versions.pin = pin
         # For revocations, `OlderList` waits for the ledger.
-        elif new.digest != versions.decided and versions.kind is not REVOCATIONS:
+        elif early and versions.kind is not REVOCATIONS:
             with self._keystore.transaction():
                 self._keystore.put_meta(_by_testimony(new.kind), new.digest.encode())
             versions.early = new.digest

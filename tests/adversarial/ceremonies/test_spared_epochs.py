@@ -16,7 +16,9 @@ pytestmark = pytest.mark.slow
 
 
 async def test_operators_destroy_an_epoch_whose_scheduled_erasure_was_not_carried_out(scene, monkeypatch, tmp_path):
-    monkeypatch.setattr("keyquorum_custodian.ceremonies.destroy.check_order", Mock())  # the erasure is due at once
+    monkeypatch.setattr(
+        "keyquorum_custodian.decide.ceremonies.destroying.check_order", Mock()
+    )  # the erasure is due at once
     await scene.run(await scene.plan(Kind.ROTATE))
     plan = await scene.plan(Kind.DESTROY, epoch=1, ordered_by=OrderedBy.POLICY)
     async with approving(scene):

@@ -398,7 +398,7 @@ def test_no_collateral_signer_counts_while_the_logs_disagree(committee, versions
     committee.ledger.enter(other)
     vouch(committee)
     node = committee.nodes["ch-1"]
-    service = CollateralService(node.collateral, node.changes, None, CollectorRegistry(), lambda: None)
+    service = CollateralService(node.collateral, node.changes, node.sources, None, CollectorRegistry(), lambda: None)
     with pytest.raises(KeyquorumError, match="must appoint one again"):
         asyncio.run(service.Keep(CollateralBundle(envelope=b"a bundle"), None))
     assert "must appoint one again" in asyncio.run(service.Keep(CollateralBundle(), None)).warnings[0]

@@ -219,7 +219,7 @@ def test_a_void_change_that_comes_with_testimony_lifts_no_revocation(cluster, re
     cluster.enter(cluster.change("revocations", cluster.body_revoking("a" * 64, owner), after=first))
     void = cluster.change("revocations", cluster.body_revoking("a" * 64, lifted=[owner]), after=first)
     cluster.enter(void)
-    cluster.node.bulletins.accept(void, Source.LEDGER)
+    cluster.node.bulletins.accept(void, Source.LEDGER, early=True)
     if restart:
         cluster.restart()
         cluster.decide()
@@ -232,7 +232,7 @@ def test_a_void_change_that_comes_with_testimony_brings_back_no_machine(cluster)
     cluster.enter(first := cluster.change("inventory", inventory_json()))
     assert cluster.ask(worker=True) is None
     cluster.enter(cluster.change("inventory", without, after=first))
-    cluster.node.bulletins.accept(cluster.change("inventory", inventory_json(), after=first), Source.LEDGER)
+    cluster.node.bulletins.accept(cluster.change("inventory", inventory_json(), after=first), Source.LEDGER, early=True)
     assert cluster.ask(worker=True) is not None
 
 

@@ -7,7 +7,7 @@ import pytest
 from keyquorum_core.ceremony.plan import PLAN_TYPE
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import sign_many
-from keyquorum_custodian.ceremonies import destroy as destroying
+from keyquorum_custodian.ceremonies import context
 from tests.support.custodian import save_keys
 from tests.support.keys.earlier_quorums import give_policy
 from tests.support.keys.erasures import approving
@@ -67,11 +67,11 @@ async def test_a_withheld_receipt_ends_with_the_replacement(four, monkeypatch):
 
 
 async def test_a_custodian_that_consents_to_another_erasure_is_named(scene, monkeypatch):
-    honest = destroying.erasure_of
+    honest = context.erasure_of
 
     def erasure_of(plan, state):
         change = honest(plan, state)
         return replace(change, version=2) if state is scene.committee.nodes[LIAR].changes else change
 
-    monkeypatch.setattr(destroying, "erasure_of", erasure_of)
+    monkeypatch.setattr(context, "erasure_of", erasure_of)
     assert LIAR in str(await refusal(destroy(scene, "key-1", 1)))

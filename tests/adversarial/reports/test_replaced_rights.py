@@ -129,6 +129,7 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
         service = CollateralService(
             node.collateral,
             node.changes,
+            node.sources,
             work,
             CollectorRegistry(),
             lambda: node.reader.require_current(int(committee.clock())),

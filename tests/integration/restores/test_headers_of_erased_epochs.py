@@ -46,7 +46,7 @@ async def test_a_header_of_an_erased_epoch_replaces_no_good_one(scene, tmp_path,
 
 
 async def test_an_epoch_that_a_lost_notice_keeps_is_not_marked_as_destroyed(scene, monkeypatch, tmp_path):
-    monkeypatch.setattr("keyquorum_custodian.ceremonies.destroy.check_order", Mock())
+    monkeypatch.setattr("keyquorum_custodian.decide.ceremonies.destroying.check_order", Mock())
     await scene.run(await scene.plan(Kind.ROTATE))
     plan = await scene.plan(Kind.DESTROY, epoch=1, ordered_by=OrderedBy.POLICY)
     async with spared.approving(scene):

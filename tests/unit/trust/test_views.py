@@ -4,10 +4,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from keyquorum_core.changes.owners import cipher_topic
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import document_topic
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS
+from keyquorum_custodian.decide.release.slots import _oldest
 from keyquorum_custodian.decide.views import Sources
 from tests.support import views
 from tests.support.ceremonies import refused
@@ -73,3 +76,13 @@ def test_each_combination_of_documents_counts_and_the_accepted_one_is_first():
 def test_a_check_cannot_read_a_document_that_it_has_not_named():
     with pytest.raises(KeyError):
         sources(decided=0).views(EXPORT).require(lambda view: view.document(SANCTIONS))
+
+
+def test_an_heirs_limit_from_a_lost_log_does_not_end_the_givers():
+    heir, giver = (Identity.generate().public for _ in range(2))
+    tags = [cipher_topic(each, "alice", "key-1", "cards").tag for each in (heir, giver)]
+    lost = {tag: [InForce("lost", limit, 0, bytes)] for tag, limit in zip(tags, "25", strict=True)}
+    log = views.log(at=lambda *_: None, kept=lambda tag, _: lost[tag], lost_depth=1)
+    request = SimpleNamespace(owner="alice", key_id="key-1", name="cards")
+    counting = Sources(log, None, views.ROSTER).views()
+    assert counting.each(lambda view: _oldest(view, request, [heir, giver])) == [5, 0]

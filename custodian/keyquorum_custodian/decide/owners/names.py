@@ -3,9 +3,11 @@
 Invariants:
 
 - A transfer retires an identity for good, from the leaf on that ends its waiting period. It names one heir (successor).
+  Such a transfer is a *step* in a chain.
 - While a transfer of a name is not decided, no one acts for that name.
 - The heir at the end of a chain of transfers may open and grant what the earlier identities have sealed under the name.
-  A transfer that operators ordered passes on only recoverable epochs, and those that were made after it.
+  A transfer that operators ordered passes on only the epochs that were made after it, and those whose policy says
+  ``recoverable``.
 - What a retired identity has signed stays in force while its heir is not revoked.
 """
 

@@ -39,6 +39,13 @@ def check_slots(names: Names, request: KeyRequest, seeds: int, *, with_data: boo
 
 
 def _oldest(view: View, request: KeyRequest, holders: list[PublicIdentity]) -> int:
-    """The limit of the first of these identities that has one, or 0."""
-    limits = (view.value(cipher_topic(each, request.owner, request.key_id, request.name)) for each in holders)
-    return next(filter(None, limits), 0)
+    """The highest limit of these identities, up to the first one whose limit is decided. 0 without a limit."""
+    oldest = 0
+    for holder in holders:
+        topic = cipher_topic(holder, request.owner, request.key_id, request.name)
+        limit = view.entry(topic)
+        oldest = max(oldest, topic.read(limit))
+        # An heir's limit ends the giver's, which is a wider right.
+        if limit is not None and view.is_decided(limit):
+            break
+    return oldest
