@@ -37,11 +37,11 @@ def test_new_dates_do_not_hide_the_return_of_a_revoked_policy(scene, monkeypatch
     last = revoke(scene, "policy", CUSTODIANS_POLICY)
     stated(scene, monkeypatch)
     with scene.custodian("ch-1") as node:
-        refused(Reason.REVOKED, node.gate.require_policy)
+        refused(Reason.REVOKED, node.gate.checks.require_policy)
     assert [each.digest for each in scene.inbox("quinn").items(everything=True) if each.revoked] == [last.digest]
     read = cosigned(scene, renewed(last))
     with scene.custodian("ch-1") as node:
-        node.gate.require_policy()
+        node.gate.checks.require_policy()
     assert ["is REVOKED" in each for each in read] == [True, True], read
 
 

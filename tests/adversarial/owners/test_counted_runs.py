@@ -108,7 +108,7 @@ def test_a_restart_forgets_neither_a_run_nor_its_decision(scene):
     request = enter(scene, ask(scene, grant))
     committee.nodes["se-1"].gate.release(request)
     committee.nodes.pop("se-1").close()
-    runs, run = committee.open("se-1").gate.runs, run_of(request)
+    runs, run = committee.open("se-1").gate.checks.runs, run_of(request)
     runs.require_decided(Grant.peek(grant), run.job_id, run.recipient_sha256)
     with pytest.raises(KeyquorumError, match="no runs left"):
         runs.require_left(Grant.peek(grant), run.job_id, "0" * 64)

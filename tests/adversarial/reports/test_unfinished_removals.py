@@ -96,7 +96,7 @@ def test_a_revoked_policy_permits_no_erasure_in_a_refused_continuation(cluster, 
         erasure.propose_one("ch-1")
 
     with pytest.raises(RefusedError, match="revoked"):
-        cluster.node.gate.require_policy()
+        cluster.node.gate.checks.require_policy()
     shown = list(committee.ledger.contents)[: -2 if read == "half" else -1]
     continue_log(committee, committee.ledger.checkpoint().checkpoint, shown)
     assert vouch(committee, ["ch-1"])

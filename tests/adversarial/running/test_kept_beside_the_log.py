@@ -117,7 +117,11 @@ def test_a_kept_transfer_passes_on_no_data_and_no_keys(scene):
     scene.transfer()
     scene.continues(*before)
     control, heir = scene.node.control, scene.bob.identity.public
-    refused(Reason.LEDGER_UNWITNESSED, control.steps_between, giver.fingerprint, heir.fingerprint)
+    refused(
+        Reason.LEDGER_UNWITNESSED,
+        control.require,
+        lambda names: names.steps_between(giver.fingerprint, heir.fingerprint),
+    )
     refused(
         Reason.LEDGER_UNWITNESSED,
         control.require,
