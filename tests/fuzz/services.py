@@ -35,7 +35,7 @@ SERVICES = (
     ),
     Target(
         "agent-request",
-        lambda data: SecretServer({"a/b/c": b"1"}, lambda: False).answer(data, None),
-        lambda: [b"GET /cdh/resource/a/b/c?d HTTP/1.1\r\n\r\n"],
+        lambda data: SecretServer({"a/b/c": b"1"}, lambda: False).answer(data, "::1"),
+        lambda: [b"GET /cdh/resource/a/b/c?d HTTP/1.1\r\nHost: [::1]:8006\r\n\r\n"],
     ),
 )

@@ -20,6 +20,8 @@ from keyquorum_gpu_worker.agent.lookup import resource_path
 __all__ = ["SecretServer"]
 
 _REQUEST: Final = re.compile(rb"([A-Z]{1,16}) (/[!->@-~]*)(?:\?[!-~]*)? HTTP/1\.[01]\r\n")
+_HOST: Final = re.compile(rb"^host:[ \t]*([^\r\n]*)", re.IGNORECASE | re.MULTILINE)
+_LOOPBACK: Final = re.compile(rb"(localhost\.?|127(\.\d{1,3}){3}|\[::1\])(:\d{1,5})?[ \t]*", re.IGNORECASE)
 _INFO: Final = json.dumps({"version": "keyquorum", "feature": "resource"}).encode()
 _SECONDS: Final = 10
 _MAX_CONNECTIONS: Final = 256  # renewals need descriptors too
@@ -41,6 +43,9 @@ class SecretServer:
         """The response to a request. ``peer`` is the caller's address, or None on the UNIX socket."""
         if peer is not None and not ipaddress.ip_address(peer).is_loopback:
             return _response(HTTPStatus.FORBIDDEN)
+        # Anyone can point a name at loopback, and have the service fetch a URL with that name.
+        if peer is not None and not all(map(_LOOPBACK.fullmatch, _HOST.findall(head))):
+            return _response(HTTPStatus.MISDIRECTED_REQUEST)
         if (request := _REQUEST.match(head)) is None:
             return _response(HTTPStatus.BAD_REQUEST)
         method, path = request.groups()

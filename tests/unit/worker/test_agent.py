@@ -23,9 +23,9 @@ EXAMPLE = yaml.safe_load((Path(__file__).parents[3] / "examples/model_server/dep
 KEY = "/cdh/resource/default/key/1"
 
 
-def answer(line, peer="127.0.0.1", over=False):
+def answer(line, peer="127.0.0.1", over=False, headers=""):
     resources = SecretServer({"default/key/1": b"\0\xff", "PLAIN": b"x"}, lambda: over)
-    return resources.answer(f"{line} HTTP/1.1\r\n\r\n".encode(), peer)
+    return resources.answer(f"{line} HTTP/1.1\r\n{headers}\r\n".encode(), peer)
 
 
 @pytest.mark.parametrize(
@@ -47,6 +47,24 @@ def test_secrets_go_only_to_this_machine_and_only_under_a_lease():
     assert b"application/octet-stream" in answer(f"GET {KEY}", "::1")
     assert answer(f"GET {KEY}", "::").endswith(b"\r\n\r\nForbidden")
     assert answer(f"GET {KEY}", over=True).endswith(b"\r\n\r\nService Unavailable")
+
+
+@pytest.mark.parametrize(
+    ("status", "hosts"),
+    [
+        (200, ["localhost", "LOCALHOST:8006", "127.0.0.1:8006", "127.0.0.2", "[::1]:8006 "]),
+        (421, ["pictures.example:8006", "localhost.example", "127.0.0.1.example", "0.0.0.0:8006", ""]),
+        (421, ["localhost\r\nhOST:pictures.example"]),
+    ],
+)
+def test_the_port_answers_only_loopback_names(status, hosts):
+    for host in hosts:
+        said = answer(f"GET {KEY}", headers=f"Accept: */*\r\nHost: {host}\r\n")
+        assert (int(said.split()[1]), said.endswith(b"\0\xff")) == (status, status == 200), host
+
+
+def test_the_socket_answers_any_name():
+    assert answer(f"GET {KEY}", None, headers="Host: agent\r\n").endswith(b"\0\xff")
 
 
 @pytest.mark.parametrize(
