@@ -1,7 +1,7 @@
 """Keeps other users of this machine, and other web pages, out of the console (ADR 30).
 
-A browser exchanges the code in the printed link for a token, and sends the token in a header. A cookie would not do:
-browsers send it to every port of 127.0.0.1, also to another user's server.
+A tab exchanges the code in the printed link for a token, keeps it for itself, and sends it in a header. A cookie would
+not do: browsers send it to every port of 127.0.0.1, also to another user's server.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Guard:
         if "authorization" not in headers:
             return self._public
         if (scope["method"], scope["path"]) == ("POST", "/session") and _has(headers, self._code):
-            self._invite("A browser has opened the link. If it was not yours, press Ctrl-C. For another browser:")
+            self._invite("A browser has opened the link. If it was not yours, press Ctrl-C. For another tab:")
             return PlainTextResponse(self._token)
         if _has(headers, self._token):
             return self._private

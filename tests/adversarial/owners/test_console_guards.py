@@ -171,11 +171,19 @@ async def test_a_browser_shows_faults_and_gives_another_page_nothing(console, li
         await expect(page.locator("main")).to_have_class("stale")
         await expect(page.get_by_role("alert")).to_contain_text("it broke")
 
+        liar.error = None
+        await page.reload()
+        await expect(page.locator("main")).to_contain_text("indispensable")
+        tab = await page.context.new_page()
+        await tab.goto(origin)
+        await expect(tab.get_by_role("alert")).to_contain_text("no access")
+        await tab.close()
+
         other = HttpListener(other_site)
         await page.goto(f"http://{await other.start('127.0.0.1:0')}/")
         await other.stop()
         assert not {b"cookie", b"authorization"} & set(received)
-        assert await page.evaluate("localStorage.length") == 0
+        assert await page.evaluate("sessionStorage.length") == 0
         assert await page.frames[1].locator("#menu").count() == 0
 
         stranger = await page.context.browser.new_page()

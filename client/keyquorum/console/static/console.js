@@ -9,7 +9,7 @@ let request = new AbortController();
 const route = () => (/^#\/[a-z]+(\/[\w-]+)?(\?.*)?$/.test(location.hash) ? location.hash.slice(2) : "cluster");
 const ended = (why) => ({ ended: true, html: document.getElementById(why).innerHTML });
 
-async function ask(path, options, secret = localStorage.token) {
+async function ask(path, options, secret = sessionStorage.token) {
   try {
     const response = await fetch(path, { ...options, headers: { Authorization: `Bearer ${secret}` } });
     return response.status === 401 ? ended("locked") : { ok: response.ok, html: await response.text() };
@@ -71,7 +71,7 @@ async function navigate() {
   if (code) {
     history.replaceState(null, "", "#/cluster");
     const answer = await ask("/session", { method: "POST" }, code);
-    if (answer.ok) localStorage.token = answer.html;
+    if (answer.ok) sessionStorage.token = answer.html;
   }
   show("");
   problem.replaceChildren();
