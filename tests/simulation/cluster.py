@@ -145,8 +145,7 @@ class Cluster:
                     self.start(name)
             if joining:
                 self.approve()
-        if "NOT FINISHED" in (output := self.finish(applying, 0)):
-            raise CommandError(output[-400:])
+        self.finish(applying, 0)
 
     def raise_oldest_release(self):
         self.declare(oldest_release="0.3")

@@ -12,6 +12,7 @@ See docs/guides/operator/inbox.md.
 - ``decisions``: lists, signs, refuses and postpones
 - ``declaration``: reads ``cluster.yaml``
 - ``planning``: the documents that make the cluster match ``cluster.yaml``
+- ``mixed_plans``: warns of a plan that both restricts and permits
 - ``old_words``: keeps the requests whose keys were replaced out of a plan
 - ``completion``: what must follow the signatures, such as the renewal of keys
 - ``successor``: admits the coordinator that replaces a lost one, and moves a profile to it

@@ -90,12 +90,13 @@ def apply(
     """Sign the documents that make the cluster match the file, and renew the keys for new custodians.
 
     The documents go into the operators' inboxes. The command says who must do what. You can repeat it: it continues
-    where the cluster stands, and does not duplicate documents.
+    where the cluster stands, and does not duplicate documents. With --wait, the exit status is 1 unless it has
+    finished.
     """
     from keyquorum.admin.inbox.completion import Completion
     from keyquorum_runtime.joining.dialogue import wait_for
 
-    # A script for release 0.2 approves only after this command has ended.
+    # A script could approve the ceremonies only after this command has ended.
     patience = duration(wait_for_keys) if wait_for_keys else math.inf if sys.stdin.isatty() else _SCRIPT_SECONDS
     with inbox_of(profile, passphrase_file) as inbox:
         planned = _plan(inbox, file, as_json, again=again)
@@ -130,6 +131,8 @@ def apply(
             output.note(f"NOT FINISHED. Waiting: {awaited}.\n{step}" if awaited else "Every key is ready for new work.")
         if as_json:
             output.emit({"items": [facts_of(each, outcomes) for each in items], **planned.facts(), "awaited": awaited})
+        if wait and awaited:
+            raise typer.Exit(1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,6 +158,7 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
     from keyquorum.admin.inbox import planning
     from keyquorum.admin.inbox.completion import planned_steps
     from keyquorum.admin.inbox.effects import in_lines
+    from keyquorum.admin.inbox.mixed_plans import mixed_warning
     from keyquorum.cli.operators.quorum import show_limits
     from keyquorum.cluster.profile import load_profile
     from keyquorum_core.deciding import decisions
@@ -179,6 +183,8 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
         show_changes("Consequences", "", tuple(in_lines(found)))
     if then and not as_json:
         show_changes("Then", "", tuple(f"  {number}. {printable(each)}." for number, each in enumerate(then, 1)))
+    if warning := mixed_warning((view.base(each.slot), each) for each in documents):
+        output.note(warning)
     names = [str(each) for each in view.register.requests.values()]
     for name in sorted({each for each in names if names.count(each) > 1}):
         output.note(f"WARNING: several requests have the name {name}. Only one whose words you wrote down is used.")
