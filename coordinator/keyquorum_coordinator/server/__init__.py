@@ -3,6 +3,7 @@
 - ``lock``: the lock of the folder
 - ``parts``: builds the parts, and connects them
 - ``listener``: the gRPC server and its services
+- ``former_operators``: refuses the orders of operators who have left the roster
 - ``upkeep``: the work in the background
 - ``running``: starts and stops all of these
 """

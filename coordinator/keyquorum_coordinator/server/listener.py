@@ -34,6 +34,7 @@ from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsServic
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
 from keyquorum_coordinator.drills.service import DrillsService
+from keyquorum_coordinator.server.former_operators import require_not_removed
 from keyquorum_coordinator.server.parts import SERVICES, Parts
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, StateError, UnavailableError
@@ -94,6 +95,12 @@ def _guard(parts: Parts, delegates: Delegates, tunnels: TunnelsService) -> Guard
         tunnels.admit(peer)
         parts.callers.admit(peer)
 
+    under_name = Acting(parts.withdrawals.heirs, delegates, parts.catching_up.admit)
+
+    async def acting(peer: Peer, name: str, method: str, *, is_open: bool = False) -> Peer:
+        await require_not_removed(parts.database, parts.trust.roster, peer, method)
+        return await under_name(peer, name, method, is_open=is_open)
+
     return Guard(
         parts.config.cluster,
         ROLES
@@ -106,7 +113,7 @@ def _guard(parts: Parts, delegates: Delegates, tunnels: TunnelsService) -> Guard
         | CHANGE_ROLES,
         observe=parts.metrics.observe_call,
         report=report,
-        acting=Acting(parts.withdrawals.heirs, delegates, parts.catching_up.admit),
+        acting=acting,
         admit=admit,
     )
 
