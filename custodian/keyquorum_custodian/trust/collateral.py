@@ -75,9 +75,14 @@ class KeptCollateral:
         return {} if reference is None else max_ages(reference.value)
 
     def spans(self) -> list[Span]:
-        """The dates of the bundle and its files. The first to expire comes first."""
-        ages, found = self.max_ages(), () if self.bundle is None else (self.bundle.span, *self.bundle.spans.values())
-        return sorted((each.within(ages) for each in found), key=lambda each: each.expires_at)
+        """The dates of the bundle and its lists. The first to expire comes first.
+
+        NVIDIA's responses in it are all revocations, which do not end."""
+        if self.bundle is None:
+            return []
+        ages = self.max_ages()
+        lists = [span for span in self.bundle.spans.values() if span.kind != "nvidia-ocsp"]
+        return sorted((span.within(ages) for span in (self.bundle.span, *lists)), key=lambda span: span.expires_at)
 
     def warnings(self) -> list[str]:
         now = int(self._clock())

@@ -84,3 +84,21 @@ def test_a_hidden_machines_revocation_outlasts_the_appointment(scene, news):
     custodian.refresh()
     with pytest.raises(KeyquorumError, match=reason):
         check_against(custodian.kept.bundle, scene.document.to_bytes(), scene.reference, int(scene.now))
+
+
+@pytest.mark.parametrize("news", ["amd key", "gpu"])
+def test_a_hidden_machines_revocation_outlasts_its_file(scene, news):
+    custodian, (publish, reason) = Custodian(scene), NEWS[news]
+    custodian.kept.max_ages = dict
+    publish(scene.services)
+    custodian.refresh()
+    scene.needs()
+    for _ in range(2):  # the fetcher deletes unused files after 60 days
+        scene.sleep(70 * DAY)
+        scene.refresh()
+        custodian.kept.take(scene.envelope("custodians"))
+    with pytest.raises(KeyquorumError, match=reason):
+        check_against(custodian.kept.bundle, scene.document.to_bytes(), scene.reference, int(scene.now))
+    NEWS["amd key"][0](scene.services)
+    custodian.refresh()
+    assert custodian.kept.warnings() == []

@@ -13,6 +13,7 @@ from cryptography.x509.ocsp import OCSPCertStatus
 
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.evidence_type import load_type
+from keyquorum_core.attestation.formats.collateral_files import span_of
 from keyquorum_core.attestation.nvidia.appraisal import appraise
 from keyquorum_core.attestation.nvidia.certificates import FWID_COMPOSITE, FWID_TCB_INFO, verify_device
 from keyquorum_core.attestation.nvidia.endorsing import ocsp_names
@@ -147,7 +148,8 @@ def test_a_response_must_name_the_algorithm_that_signed_it():
 def test_a_revocation_in_the_custodians_own_collateral_counts():
     pair = nvidia.gpu().chain.links[1:3]
     (name,) = ocsp_names(each.certificate for each in pair)
-    collateral = SimpleNamespace(files={name: nvidia.ocsp_response(*pair, status=OCSPCertStatus.REVOKED)})
+    response = nvidia.ocsp_response(*pair, status=OCSPCertStatus.REVOKED)
+    collateral = SimpleNamespace(files={name: response}, spans={name: span_of(name, response)})
     item = EvidenceItem("nvidia-gpu", nvidia.evidence(0), ())
     with refusal(Reason.REVOKED, "is revoked"):
         load_type(item.type).check_collateral(reference(), item, collateral, NOW)

@@ -79,8 +79,9 @@ class Round:
                         item = EvidenceItem(each.type, each.evidence, tuple(each.endorsements))
                         names += gather[vendor](item)
                 self._bundle(audience_of(path.stem), {name: self.files[name] for name in names if name in self.files})
-        needed = {name: data for name, data in self.files.items() if _can_refuse(name, data)}
         # A revoked machine must not escape by reporting other hardware, or because the coordinator hides it.
+        self._known_amd_lists()
+        needed = {name: data for name, data in self.files.items() if _can_refuse(name, data)}
         unasked = self._unasked_lists()
         self._bundle(CUSTODIANS, unasked | needed)
         used = self.files.keys() | unasked.keys()
@@ -88,9 +89,17 @@ class Round:
             if NAME.fullmatch(path.name) and path.name not in used and self._age(path) > 60 * _DAY:
                 path.unlink()
 
-    def _unasked_lists(self) -> dict[str, bytes]:
-        """The stored files for custodians that have not expired, and that no worker needs in this round.
+    def _known_amd_lists(self) -> None:
+        """Keeps each list of AMD fresh that a worker has ever needed. There are two for each product."""
+        for path in sorted(self._folder.files.glob("amd-crl.*.v[cl]ek")):
+            with self._noting(path.name):
+                if chain := self._file(path.name.replace("amd-crl", "amd-chain"), self._vendors.amd_chain):
+                    self._file(path.name, partial(self._vendors.amd_crl, chain))
 
+    def _unasked_lists(self) -> dict[str, bytes]:
+        """The stored files for custodians that no worker needs in this round.
+
+        NVIDIA's revocations stay for good. Intel's files stay until they expire: a host must then show newer ones.
         They do not come from the last bundle, which cannot be opened once its appointment has ended.
         """
         found = {}
@@ -99,7 +108,8 @@ class Round:
                 continue
             with suppress(KeyquorumError):
                 data = read_bytes(path, path.name)
-                if self._clock() <= span_of(path.name, data).expires_at and _can_refuse(path.name, data):
+                span = span_of(path.name, data)
+                if (span.kind == "nvidia-ocsp" or self._clock() <= span.expires_at) and _can_refuse(path.name, data):
                     found[path.name] = data
         return found
 

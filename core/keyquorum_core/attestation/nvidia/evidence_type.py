@@ -110,8 +110,9 @@ class _NvidiaGpus(EvidenceType[NvidiaReferenceValues]):
         chains += [verify_rim(each, pinned_roots=section.pinned_rim_roots, now=now).chain for each in rims]
         for chain in chains:
             for name in collateral.files.keys() & ocsp_names(each.x509 for each in chain):
-                with only_the_vendors_word():
-                    verify_revocation([collateral.files[name]], [chain], now=now)
+                with only_the_vendors_word():  # a revocation outlives its response
+                    issued_at = collateral.spans[name].issued_at
+                    verify_revocation([collateral.files[name]], [chain], now=min(now, issued_at))
 
     def max_ages(self, section: NvidiaReferenceValues) -> dict[str, int]:
         return {"nvidia-ocsp": section.max_revocation_age}
