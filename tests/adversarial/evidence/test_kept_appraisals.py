@@ -11,10 +11,10 @@ from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.release.appraisals import Appraisals
 from tests.support import vendor
+from tests.support.fakes.views import for_workers
 from tests.support.vendors import azure, clouds, composite, intel_vendor
 from tests.support.vendors.clouds import BINDING, NONCE
 from tests.support.vendors.collateral import NOW, Custodian, scene
-from tests.support.views import for_workers
 
 __all__ = ["scene"]
 OUT_OF_DATE = [intel_vendor.tcb_level("OutOfDate")]

@@ -21,7 +21,7 @@ from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
 from keyquorum_core.legacy.signed_notices import sign_notice
-from keyquorum_custodian.decide.release.new_data import end_date
+from keyquorum_custodian.decide.release.new_data import for_new_data
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support.ceremonies import Destroy, Make, Rebuild, derived, refused
 from tests.support.custodian import new_roster
@@ -64,7 +64,7 @@ def test_a_certificate_in_the_ledger_rotates_the_key_whatever_the_coordinator_do
     assert [epochs(committee, name) for name in committee.ids] == [ROTATED] * 3
     assert derived(committee, 2) != derived(committee, 1)
     assert "no new data" in refused(Reason.KEY_STATE, lambda: key_request(committee, 1, new_data=True)).message
-    refused(Reason.KEY_STATE, end_date, committee.nodes["ch-1"].epochs.active("key-1", 1), int(committee.clock()))
+    refused(Reason.KEY_STATE, for_new_data, committee.nodes["ch-1"].gate.checks, "key-1", 1, int(committee.clock()))
     assert key_request(committee, 1, new_data=False), "the owner still reads its data"
     assert key_request(committee, 2, new_data=True)
 

@@ -8,6 +8,7 @@ import pytest
 
 from keyquorum.cluster import team
 from keyquorum.cluster.heirs import is_own
+from keyquorum_core.changes.delegations import delegated
 from keyquorum_core.changes.transfers import Transfer, retired
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
@@ -89,9 +90,10 @@ def test_a_client_remembers_only_a_decided_delegate(monkeypatch, is_decided):
 @pytest.mark.parametrize(("is_decided", "now"), [(False, 99), (True, 100)], ids=["undecided", "expired"])
 def test_a_held_result_needs_a_decided_delegation_that_is_in_date(monkeypatch, is_decided, now):
     def check(is_decided, now):
-        asyncio.run(team.require_still_delegated(Stating("bob", f"{'ab' * 16}/100", is_decided), job, lambda: now))
+        asyncio.run(team.require_still_delegated(Stating(mark, f"{'ab' * 16}/100", is_decided), job, lambda: now))
 
-    monkeypatch.setattr(team, "_mark", lambda each: each.delegate.name)
+    mark = delegated("lab", Identity.generate().public, "cd" * 32)
+    monkeypatch.setattr(team, "_mark", lambda _: mark)
     bob = SimpleNamespace(name="bob", identity=Identity.generate().public)
     job = SimpleNamespace(delegate=bob, owner="lab", owner_identity=Identity.generate().public)
     check(True, 99)

@@ -19,12 +19,12 @@ from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.owners.vouching import Vouching
 from keyquorum_custodian.decide.release.slots import check_slots
 from keyquorum_custodian.decide.views import Sources
+from tests.support.fakes.views import Documents
 from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c, decide_beside_a_fork, push
 from tests.support.logs.kept_transfers import earlier, limit, recover, rejoin, session_of
 from tests.support.logs.revocations import FIRST, SECOND
 from tests.support.scenes.changes import owners_change
 from tests.support.scenes.transitions import DAY, vouch
-from tests.support.views import Documents
 
 __all__ = ["c", "earlier"]
 pytestmark = pytest.mark.slow

@@ -37,13 +37,13 @@ from keyquorum_custodian.server.calls import collateral as at_custodian
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_gpu_worker.coordinator import collateral as at_worker
 from keyquorum_protos.v1 import collateral_pb2 as pb
+from tests.support.fakes.views import for_workers
 from tests.support.jobs.releases import QUORUM
 from tests.support.vendor import development_chip, development_vendor, read_reference
 from tests.support.vendors import azure, clouds, composite, intel_vendor, nvidia
 from tests.support.vendors.collateral import BY, NEWS, NONCE, OPERATOR, SIGNER, WINDOW, bare, scene
 from tests.support.vendors.vectors import vector
 from tests.support.vendors.vendor_services import DAY, appoint, pcs_answers
-from tests.support.views import for_workers
 
 __all__ = ["scene"]
 pytestmark = pytest.mark.slow

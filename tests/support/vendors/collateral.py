@@ -23,10 +23,10 @@ from keyquorum_core.release.protocol import WINDOW_SECONDS
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_protos.v1 import collateral_pb2 as pb
+from tests.support.fakes.views import for_workers
 from tests.support.vendor import development_chip, development_vendor
 from tests.support.vendors import composite, intel_vendor, nvidia
 from tests.support.vendors.vendor_services import appoint, vendor_services
-from tests.support.views import for_workers
 
 OPERATOR, SIGNER = Identity.generate(), Identity.generate()
 BY = Signers("demo", {"olga": OPERATOR.public}, 1)

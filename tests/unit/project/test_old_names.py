@@ -22,6 +22,7 @@ GONE_NAMES = {
     "keyquorum_core.collateral.needs.VENDORS": "each evidence type says what it needs",
     "keyquorum_core.collateral.needs.inner": "the same",
     "keyquorum_core.datasets.sealing_key.operators_fingerprint": "now the property `SealingKey.operators`",
+    "keyquorum_custodian.ledger.witness.NOWHERE": "a default of the release request, now in `decide`",
     "keyquorum_gpu_worker.jail.launcher.SHORT_TMP": "a detail inside the jail",
 }
 

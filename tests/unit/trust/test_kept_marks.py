@@ -14,8 +14,8 @@ from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.owners.vouching import Vouching
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.trust.owners import Owners, add_owner
-from tests.support import views
 from tests.support.ceremonies import refused
+from tests.support.fakes import views
 
 
 @pytest.fixture(scope="module")

@@ -12,8 +12,8 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS
 from keyquorum_custodian.decide.release.slots import _oldest
 from keyquorum_custodian.decide.views import Sources
-from tests.support import views
 from tests.support.ceremonies import refused
+from tests.support.fakes import views
 
 TOPIC = document_topic("example")
 

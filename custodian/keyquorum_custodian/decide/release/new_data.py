@@ -14,7 +14,7 @@ from keyquorum_custodian.decide.permits import EndorsementPermit
 from keyquorum_custodian.decide.records import Held
 from keyquorum_custodian.decide.release.checks import Checks
 
-__all__ = ["end_date", "for_new_data", "permit_endorsement"]
+__all__ = ["for_new_data", "permit_endorsement"]
 
 _SHORTEST: Final = 3600
 _LONGEST: Final = 366 * 86400
@@ -33,7 +33,8 @@ def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> Held:
 
 
 def permit_endorsement(checks: Checks, epoch: Held, certified: Quorum, now: int) -> EndorsementPermit:
-    """``certified`` is the rule in the certificate of an epoch from :func:`for_new_data`."""
+    """``certified`` is the rule in the epoch's certificate. Raises as :func:`for_new_data`, and ``QUORUM_RULE``."""
+    for_new_data(checks, epoch.key_id, epoch.epoch, now)
     sources = checks.control.sources
     require_sealable(sources.roster.quorum_of(), epoch.suite)
     # New data could be sealed to seeds that a removed custodian has.
@@ -43,10 +44,10 @@ def permit_endorsement(checks: Checks, epoch: Held, certified: Quorum, now: int)
             "the key has another committee or quorum rule than the roster",
             next_step=f"Ask an operator to renew the key: keyquorum key rotate {epoch.key_id} --fresh",
         )
-    return EndorsementPermit(epoch, end_date(epoch, now))
+    return EndorsementPermit(epoch, _end_date(epoch, now))
 
 
-def end_date(epoch: Held, now: int) -> int:
+def _end_date(epoch: Held, now: int) -> int:
     """Until when data may be sealed to an epoch: its policy keeps it that long even if it is retired now, unless it
     keeps epochs for less than an hour."""
     return now + min(max(epoch.policy.retain_seconds, _SHORTEST), _LONGEST)
