@@ -98,7 +98,11 @@ def test_two_custodians_are_restored_from_backups_of_different_ages(linked):
         linked.run(name, guide("custodian restore"))
         words[name] = join(linked, name)
     assert admit(linked, guide, words) == dict.fromkeys(("per", *CUSTODIANS), 1)
-    assert len(require_whole(linked, "first", "second")["keys"]) == 4
+    keys = require_whole(linked, "first", "second")["keys"]
+    assert [key["replaced"] for key in keys] == [[], *[["ch-1", "de-1"]] * 3]
+    shown = " ".join(linked.run("olga", "keyquorum cluster status", None).split())
+    assert "2 of 3: ch-1, de-1" in shown
+    assert "demo epoch 1, 2, 3: old copies of ch-1, de-1 would open it" in shown
     assert "epoch 4: active" in linked.run("de-1", guide("custodian status"))
 
 

@@ -7,6 +7,7 @@
 - ``verified``: remembers verified certificates for the next status
 - ``workers``: the state of workers
 - ``backups``: whether the custodians' backups cover every epoch
+- ``replaced``: the holders of an epoch that may have left copies of its seeds
 - ``clocks``: names the machine whose clock is wrong
 - ``erasures``: when retired epochs are erased, and what depends on them
 - ``prospects``: whether each key, classification, data set, grant and service would work

@@ -233,6 +233,8 @@ class KeyHealth:
     lacking: Mapping[str, str]
     problem: KeyquorumError | None
     verified: bool = False
+    replaced: tuple[str, ...] = ()
+    """Its holders that have left the roster or got new keys since it was made, as far as the profile's rosters show."""
 
     @classmethod
     def unverified(cls, said: pb.EpochStatus, problem: KeyquorumError) -> KeyHealth:
@@ -276,6 +278,7 @@ class KeyHealth:
             "survival": self.survival.as_dict() if self.survival is not None else None,
             "lacking": dict(self.lacking),
             "stale": list(self.stale),
+            "replaced": list(self.replaced),
             "verified": self.verified,
             "problem": self.problem.as_dict() if self.problem is not None else None,
         }

@@ -11,6 +11,7 @@ from functools import lru_cache
 
 from keyquorum.admin.status.findings import Finding, idle_findings, key_findings
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth, custodian_health
+from keyquorum.admin.status.replaced import replaced_findings, with_replaced
 from keyquorum.admin.status.stated import Stated
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
@@ -117,7 +118,9 @@ class KeysStatus:
         ]
         if listed:
             keys.sort(key=lambda key: (key.key_id, -key.epoch))
+        keys = with_replaced(keys, profile.roster, profile.earlier)
         findings = [finding for key in keys for finding in key_findings(key)]
+        findings += replaced_findings(keys)
         # The coordinator could drop the statements of some holders, and leave the epoch out of its own list.
         hidden = stated.undenied(_accounted_for(keys)) if stated and serves else []
         incomplete = {key_id for key_id, _ in hidden}

@@ -97,6 +97,10 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
     )
     if len(status.keys) > _ROWS:
         yield Text(f"{len(status.keys) - _ROWS} more epochs, which can lose at least as many: see --json", style="dim")
+    if exposed := sorted((key for key in status.keys if key.replaced), key=lambda key: -len(key.replaced)):
+        yield _table(
+            ("key", "epoch", "age", "holders replaced since"), [_replaced(key, status.now) for key in exposed[:_ROWS]]
+        )
     if status.prospects and everything:
         verdicts = [_prospect(each, "" if each.verified else star) for each in status.prospects]
         yield _table(("would it work?", "now", "can lose", "stops (UTC), or why not"), verdicts)
@@ -230,6 +234,12 @@ def _custodian(each: CustodianHealth, star: str) -> Sequence[Text]:
         Text(f"{each.clock_skew_ms / 1000:+.1f} s" if each.described_at else "-"),
         Text(f"{len(each.holds)}{'' if each.verified else star}" if each.described_at else "-"),
     )
+
+
+def _replaced(key: KeyHealth, now: int) -> tuple[Text, ...]:
+    holders = 0 if key.record is None else len(key.record.quorum.ids)
+    which = f"{len(key.replaced)} of {holders}: {', '.join(key.replaced)}"
+    return Text(_inline(key.key_id)), Text(str(key.epoch)), Text(span(now - key.created_at)), Text(which)
 
 
 def _key(key: KeyHealth, now: int, star: str, unsigned: set[str]) -> Sequence[Text]:
