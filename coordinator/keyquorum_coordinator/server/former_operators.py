@@ -1,16 +1,16 @@
 """Refuses the unsigned orders of an operator who has left the roster, and the renewal of its certificate.
 
 Its certificate may still read until it ends, so that the command with which it signs its own removal can finish.
-A name that no roster has had, such as that of the collateral's fetcher, is the business of the coordinator's admin.
+A name in no stored roster, such as that of the collateral's fetcher, is the business of the coordinator's admin.
 """
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
-from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.rosters import older_rosters
+from sqlalchemy import select
+
+from keyquorum_coordinator.storage.database import Database, RosterRow
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.rpc.guard import Peer
@@ -27,7 +27,8 @@ async def require_not_removed(database: Database, roster: Roster, peer: Peer, me
     """Raises :class:`RefusedError` (``UNKNOWN_OPERATOR``) if only earlier rosters name the caller."""
     if peer.role != "operator" or method not in _UNSIGNED or peer.name in roster.operator_identities():
         return
-    earlier = await database.read(partial(older_rosters, current=roster))
+    query = select(RosterRow.envelope).where(RosterRow.version < roster.version)
+    earlier = await database.read(lambda session: list(session.scalars(query)))
     if any(peer.name in peek_roster(envelope).operator_identities() for envelope in earlier):
         raise RefusedError(
             Reason.UNKNOWN_OPERATOR,

@@ -92,7 +92,10 @@ def test_a_retirement_in_a_fork_is_not_verified(tmp_path):
         run(liar.enter(certificate))
         question, envelopes, attached = world.answers()
         stated = Stated(c.quorum, Statements(c.roster, question, envelopes, {}), attached, {})
-        said, profile = ClusterStatusResponse(now=int(c.clock())), SimpleNamespace(roster=c.roster, quorum=c.quorum)
+        said, profile = (
+            ClusterStatusResponse(now=int(c.clock())),
+            SimpleNamespace(roster=c.roster, quorum=c.quorum, earlier={}),
+        )
         keys = run(KeysStatus().updated(said, None, profile, {}, stated, patient=False))
         assert not any(each.verified for each in keys.keys)
         assert "key-1 epoch 1" in str(keys.findings)

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 import keyquorum_custodian.cli
+from keyquorum.admin.inbox import completion
 from keyquorum.admin.operators.rosters import follow_profile
 from keyquorum.admin.transfers import TransferMethods
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
@@ -48,7 +49,9 @@ def apply_after_an_outage(scene, monkeypatch, in_ledger):
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: next(answers, in_ledger))
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
     monkeypatch.setattr("keyquorum.admin.inbox.decisions._ASK_AGAIN_SECONDS", 0)
-    monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[]))
+    monkeypatch.setattr(
+        "keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[], keys=[], verified=False)
+    )
     monkeypatch.setattr("keyquorum_runtime.joining.dialogue.wait_for", once)
     return scene.client("olga", "cluster", "apply", scene.root / "cluster.yaml", "--wait")
 
@@ -83,6 +86,15 @@ def test_apply_ends_in_an_upgraded_cluster(scene, monkeypatch, release):
     agree(scene, oldest_release=release, **SAME)
     in_ledger = stated(scene, monkeypatch) if release == "0.3" else {}
     assert "All documents are signed" in apply_after_an_outage(scene, monkeypatch, in_ledger)
+
+
+@pytest.mark.parametrize("scene", ["older"], indirect=True)
+def test_apply_without_yes_notices_a_key_that_an_outage_has_hidden(scene, monkeypatch):
+    agree(scene, oldest_release="0.3", **SAME)
+    monkeypatch.setattr(completion, "planned_steps", lambda *_: [])
+    monkeypatch.setattr(completion, "key_steps", lambda *_: [completion.KeyStep("demo", "rotate", 1)])
+    monkeypatch.setattr(completion, "_late", lambda *_: [])
+    assert "NOT FINISHED. Waiting: your --yes" in apply_after_an_outage(scene, monkeypatch, stated(scene, monkeypatch))
 
 
 def rekey_with_json(scene, monkeypatch):

@@ -279,7 +279,7 @@ class World:
         committee, said = self.committee, coordinator_pb2.ClusterStatusResponse(now=int(self.clock()), **coordinator)
         statements = Statements(committee.roster, question, envelopes, {})
         stated = Stated(committee.quorum, statements, attached, {})
-        profile = SimpleNamespace(roster=committee.roster, quorum=committee.quorum)
+        profile = SimpleNamespace(roster=committee.roster, quorum=committee.quorum, earlier={})
         keys = asyncio.run(KeysStatus().updated(said, None, profile, {}, stated, patient=False))
         claimed = [each.subject.SerializeToString() for each in self.things] if claimed is None else claimed
         outlooks = Outlooks(committee.roster, statements, attached, claimed)

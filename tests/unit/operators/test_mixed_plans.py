@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.admin.inbox.mixed_plans import mixed_warning
+from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY
 from tests.support.boards.founded import founded, scene
 from tests.support.boards.misleading_documents import MACHINE, unchanged_file
@@ -30,6 +31,8 @@ CHANGES = {
     "removed machine": ("inventory", {"machines": [SWISS, AMERICAN]}, {"machines": [SWISS]}),
     "moved machine": ("inventory", {"machines": [SWISS]}, {"machines": [SWISS | {"region": "us"}]}),
     "new image": ("reference-values", snp(IMAGE), snp(IMAGE, NEW_IMAGE)),
+    "new simulated chip": ("reference-values", development_reference(["a"]), development_reference(["a", "b"])),
+    "removed simulated chip": ("reference-values", development_reference(["a", "b"]), development_reference(["a"])),
     "other firmware": ("reference-values", snp(IMAGE), snp(IMAGE, minimum=2)),
     "new issuer": ("issuers", {}, {"ci": {"url": "https://ci.example", "keys": [{"kid": "1"}]}}),
     "new owner": ("members", ALICE, ALICE | BOB),
@@ -70,6 +73,8 @@ def test_the_warning_names_both_steps(names, first, then):
         ("first policy", "new machine", "new owner"),
         ("new custodian", "coordinator's rules", "new image", "new machine", "new issuer"),
         ("removed machine", "removed owner"),
+        ("new machine", "new simulated chip"),
+        ("removed machine", "removed simulated chip"),
     ],
 )
 def test_one_document_or_one_direction_needs_no_warning(names):

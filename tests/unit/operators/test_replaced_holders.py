@@ -54,8 +54,8 @@ def test_the_warning_comes_one_custodian_before_a_quorum():
     (finding,) = replaced_findings(under(3, *keys))
     assert (finding.critical, finding.about) == (False, "demo epoch 1, 2")
     assert finding.text.startswith("old copies of a, b and one more custodian would open it. ")
-    assert "`keyquorum key rotate demo`, then owners' `keyquorum data rewrap --all`" in finding.text
-    assert finding.text.endswith("`keyquorum key destroy demo --epoch 1`")
+    assert "`keyquorum key rotate demo`, then owners' `keyquorum data rewrap --all --key demo`" in finding.text
+    assert finding.text.endswith("`keyquorum key destroy demo --epoch 1 --inbox` for each epoch")
 
 
 def test_a_quorum_of_old_copies_is_named_but_not_for_a_canary():

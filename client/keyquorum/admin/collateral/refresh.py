@@ -198,7 +198,7 @@ class Round:
         return envelope
 
     def _bundle(self, audience: str, files: Mapping[str, bytes]) -> None:
-        """Signs a bundle, unless an equal one was signed today. Versions are times, so a lost folder does no harm."""
+        """Signs a bundle, unless an equal one was signed today. Versions are times, so no counter can be lost."""
         path, version = self._folder.bundles / f"{audience.replace(':', '.')}.json", int(self._clock())
         with suppress(KeyquorumError):
             old = open_bundle(read_bytes(path, "a bundle"), self._by, version)

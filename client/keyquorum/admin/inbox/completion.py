@@ -32,8 +32,10 @@ from keyquorum_core.joining.documents import ROSTER, Document
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["Completion", "KeyStep", "key_steps", "planned_steps"]
+__all__ = ["CONSENT", "Completion", "KeyStep", "key_steps", "planned_steps"]
 
+CONSENT: Final = "your --yes"
+"""What is awaited if a ceremony is due, and the command may not order it."""
 _FOLLOW_SECONDS: Final = 120
 _SETTLE_SECONDS: Final = 60
 _TEMPORARY: Final = Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.LEDGER_UNWITNESSED
@@ -145,8 +147,9 @@ class Completion:
         self._require_unreplaced(view)
         return self._unsigned(view) or self._not_in_use(view)
 
-    def keys(self) -> str:
-        """Orders the next ceremony of each key. Raises a key's error when the other keys are done."""
+    def keys(self, *, may_order: bool = True) -> str:
+        """Orders the next ceremony of each key, or returns :data:`CONSENT`. Raises a key's error when the other keys
+        are done."""
         self.has_ordered = False
         view, status = self._inbox.view(), as_operator(self._inbox.profile, status_now)
         roster = view.register.chain[-1].roster
@@ -161,6 +164,8 @@ class Completion:
             return f"custodians hold keys that the coordinator does not list: {some_of(hidden)}"
         if not first and not self._failed and status.verified:
             return as_operator(self._inbox.profile, partial(_unready, status))
+        if first and not may_order:
+            return CONSENT
         waits = [self._advance(step, view, status) for step in self._due(first.values(), steps)]
         if not any(waits) and self._failed:
             raise next(iter(self._failed.values()))

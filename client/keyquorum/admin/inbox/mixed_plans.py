@@ -62,10 +62,10 @@ def _entries(document: Document) -> Iterator[object]:
 
 
 def _listed(path: str, section: Mapping[str, object]) -> Iterator[object]:
-    """Each object in a list is an entry, such as a machine or an image. The other values together are one more."""
+    """Each root, and each object in a list such as a machine, is an entry. The other values together are one more."""
     settings: dict[str, object] = {}
     for name, value in section.items():
-        if isinstance(value, list) and value and all(isinstance(item, Mapping) for item in value):
+        if isinstance(value, list) and (name.endswith("roots") or all(isinstance(item, Mapping) for item in value)):
             yield from ((path, name, _text(item)) for item in value)
         elif path or not isinstance(value, Mapping):
             settings[name] = value

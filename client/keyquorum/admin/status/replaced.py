@@ -49,8 +49,12 @@ def replaced_findings(keys: Sequence[KeyHealth]) -> Iterator[Finding]:
         copies = f"old copies of {', '.join(names)}"
         danger = f"{copies} would open it" if is_quorum else f"{copies} and one more custodian would open it"
         steps = [f"`keyquorum key rotate {key_id}`"] if any(key.active for key in epochs) else []
-        steps.append("owners' `keyquorum data rewrap --all`, `data rewrap FILE` and `service update`")
-        steps.append(f"`keyquorum key destroy {key_id} --epoch {numbers[0]}`")
+        steps.append(
+            f"owners' `keyquorum data rewrap --all --key {key_id}`, `keyquorum data rewrap FILE`,"
+            " `keyquorum secret rewrap FILE OUT` and `keyquorum service update DIR`"
+        )
+        others = " for each epoch" if len(numbers) > 1 else ""
+        steps.append(f"`keyquorum key destroy {key_id} --epoch {numbers[0]} --inbox`{others}")
         yield Finding(
             False,
             f"{key_id} epoch {some_of([str(number) for number in numbers])}",

@@ -93,7 +93,7 @@ def apply(
     where the cluster stands, and does not duplicate documents. With --wait, the exit status is 1 unless it has
     finished.
     """
-    from keyquorum.admin.inbox.completion import Completion
+    from keyquorum.admin.inbox.completion import CONSENT, Completion
     from keyquorum_runtime.joining.dialogue import wait_for
 
     # A script could approve the ceremonies only after this command has ended.
@@ -125,8 +125,10 @@ def apply(
                 if item.digest in outcomes:
                     show_state(item, outcomes)
         # The plan knows no keys if it was made while the cluster restarted.
-        if planned.steps or (wait and (yes or asks) and inbox.view().register.chain[-1].version > 1):
-            awaited = _renew_keys(completion, patience if wait else 0) if yes or asks else "your --yes"
+        if planned.steps or (wait and inbox.view().register.chain[-1].version > 1):
+            awaited = CONSENT
+            if wait or yes or asks:
+                awaited = _renew_keys(completion, patience if wait else 0, may_order=yes or asks)
             step = "Run `keyquorum cluster apply --wait` to continue."
             output.note(f"NOT FINISHED. Waiting: {awaited}.\n{step}" if awaited else "Every key is ready for new work.")
         if as_json:
@@ -297,8 +299,9 @@ def _require_harmless(found: Iterable[Consequence]) -> None:
         )
 
 
-def _renew_keys(completion: Completion, seconds: float) -> str:
+def _renew_keys(completion: Completion, seconds: float, *, may_order: bool) -> str:
     """Returns what is still awaited after this time. With 0, it does only what needs no one else."""
+    from keyquorum.admin.inbox.completion import CONSENT
     from keyquorum_runtime.joining.dialogue import wait_for
 
     end, awaited = time.monotonic() + seconds, ""
@@ -306,12 +309,13 @@ def _renew_keys(completion: Completion, seconds: float) -> str:
     def missing() -> str:
         nonlocal awaited
         try:
-            awaited = (not seconds and completion.documents()) or completion.keys()
+            awaited = (not seconds and completion.documents()) or completion.keys(may_order=may_order)
         except UnavailableError as error:
             if error.reason not in (Reason.UNAVAILABLE, Reason.TIMEOUT):
                 raise
             awaited = error.message
-        return awaited if time.monotonic() < end or completion.has_ordered else ""
+        is_worth_waiting = awaited != CONSENT and (time.monotonic() < end or completion.has_ordered)
+        return awaited if is_worth_waiting else ""
 
     wait_for(missing)
     return awaited

@@ -110,9 +110,11 @@ class _NvidiaGpus(EvidenceType[NvidiaReferenceValues]):
         chains += [verify_rim(each, pinned_roots=section.pinned_rim_roots, now=now).chain for each in rims]
         for chain in chains:
             for name in collateral.files.keys() & ocsp_names(each.x509 for each in chain):
-                with only_the_vendors_word():  # a revocation outlives its response
-                    issued_at = collateral.spans[name].issued_at
-                    verify_revocation([collateral.files[name]], [chain], now=min(now, issued_at))
+                # A revocation outlives its response. The responder's certificate can be younger than its update.
+                span = collateral.spans[name]
+                for moment in (span.issued_at, span.expires_at):
+                    with only_the_vendors_word():
+                        verify_revocation([collateral.files[name]], [chain], now=min(now, moment))
 
     def max_ages(self, section: NvidiaReferenceValues) -> dict[str, int]:
         return {"nvidia-ocsp": section.max_revocation_age}
