@@ -306,7 +306,7 @@ class Search:
 
 
 def broken(world):
-    """Whether an honest custodian releases to alice, outside the limits in docs/reference/limits.md."""
+    """Whether an honest custodian releases to alice, outside docs/guides/operator/upgrade-limits.md."""
     return ALICE in world.present and any(
         seat.custodian.serves_alice
         and not (seat.missed or world.misled or (seat.custodian.mark is UNHEARD and not world.upgraded))

@@ -87,7 +87,7 @@ def test_without_a_defence_the_search_finds_an_attack(unchanged, monkeypatch, na
 @pytest.mark.sampled(1, part="explore")
 @pytest.mark.parametrize("limit", LIMITS)
 def test_each_exception_is_needed_and_is_a_stated_limit(unchanged, limit):
-    assert f"- **{limit}" in (Path(__file__).parents[2] / "docs/reference/limits.md").read_text()
+    assert f"- **{limit}" in (Path(__file__).parents[2] / "docs/guides/operator/upgrade-limits.md").read_text()
     rule, story = NEEDED[limit]
     known = unchanged[rule]
     with pytest.raises(Broken, match=limit):

@@ -135,7 +135,7 @@ def added_twice(tmp_path, request):
 
 @pytest.mark.sampled(1)
 def test_an_added_custodian_can_stay_with_a_lost_roster(added_twice):
-    """A stated limit (docs/reference/limits.md)."""
+    """A stated limit (docs/spec/roster.md)."""
     committee, old = added_twice
     change = withdrawal(committee)
     committee.ledger.enter(change)

@@ -223,7 +223,7 @@ class Moves:
         return self._imports_by_marks[marks]
 
     def _losses(self, world: World, name: str) -> Iterator[Move]:
-        """A disk that was reset counts as corrupt until it has read what was decided (docs/reference/limits.md). New
+        """A disk that was reset counts as corrupt until it has read what was decided (docs/spec/backup.md). New
         and restored custodians have new keys, so they state nothing until they have read the roster with them."""
         custodians, decided = self._custodians, max(each.decided for each in world.disks)
         for index, member in enumerate(world.members):

@@ -27,7 +27,7 @@ GOES_BACK = "A rotation of a key whose newest epoch was not imported"
 NOT_IMPORTED = "An older epoch that was not imported"
 SPLIT = "A key whose honest custodians disagree about an older epoch"
 LIMITS = (LOST, GOES_BACK, NOT_IMPORTED, SPLIT)
-"""Each is the title of an entry in docs/reference/limits.md."""
+"""Each is the title of an entry in docs/guides/operator/upgrade-limits.md."""
 
 
 class Broken(AssertionError):

@@ -15,7 +15,7 @@ the others. Then it is in one of these states:
 The answer of a restored custodian counts only after its return. So the coordinator carries testimonies while it asks.
 
 A custodian that appears later with a newer checkpoint has the same effect. A checkpoint counts only with the log's own
-signatures, so a lying custodian can't invent one. It can hide one (docs/reference/limits.md). Custodians of earlier
+signatures, so a lying custodian can't invent one. It can hide one (docs/spec/ledger.md). Custodians of earlier
 releases can only tell the size that they accepted, without proof. These sizes count if a quorum reports them.
 """
 
