@@ -218,7 +218,7 @@ async def test_the_work_between_requests_goes_on_after_a_failure(
         return call
 
     monkeypatch.setattr(node.windows, "prepare_next", broken("prepare"))
-    monkeypatch.setattr(node.gate, "flush", broken("flush"))
+    monkeypatch.setattr(type(node), "flush", staticmethod(broken("flush")))
     server = CustodianServer(node)
     tasks = [asyncio.create_task(server._prepare_windows()), asyncio.create_task(server._flush())]
     for _ in range(500):
