@@ -19,7 +19,7 @@ __all__ = ["require_in_date", "require_installed"]
 
 def require_in_date(view: View, now: int) -> None:
     """Raises ``EXPIRED``."""
-    # A coordinator could hide the next roster, and keep removed operators in power for ever.
+    # An expired roster permits nothing. So hiding its successor cannot keep removed operators in power.
     if now >= view.roster_ends:
         raise RefusedError(
             Reason.EXPIRED,

@@ -13,7 +13,7 @@ Invariants:
 - An action needs the consent of every view. So a restriction counts from its leaf on, and a wider right counts only
   when it is decided and accepted. An entry of a lost log can remove a right, but never add one.
 - No view has leaves that this custodian has not read. A caller first checks that it has read all, and recently.
-- A view is used at once. Whoever waits must ask for the views again.
+- A view is a snapshot. Code that awaits anything must build the views again afterwards.
 
 Usually there is one view. A custodian that has ever kept entries has more, until the next log.
 """

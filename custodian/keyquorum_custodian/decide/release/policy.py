@@ -105,8 +105,9 @@ class Policies:
     def check_recipient(
         self, job: JobFacts, appraisal: Appraisal | None, approvers: Approvers, revocations: Revocations
     ) -> Decision:
-        """The job's key may go to the worker of this appraisal, or to its owner if there is none. An earlier check has
-        found the release in the ledger."""
+        """Checks that the policy permits this release. Without an appraisal, the recipient is the job's owner.
+
+        The caller has already found the release in the ledger."""
         worker = None if appraisal is None else self._facts(appraisal)
 
         def check(view: View) -> Decision:
