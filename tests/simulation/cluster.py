@@ -148,7 +148,7 @@ class Cluster:
         self.finish(applying, 0)
 
     def raise_oldest_release(self):
-        self.declare(oldest_release="0.3")
+        self.declare(oldest_release="0.4")
         self.apply()
         for person in OWNERS:
             self.run(person, f"keyquorum key list --profile {person}/profile.toml")

@@ -52,7 +52,7 @@ def _load(file):
 def _set_up(history, saved):
     cluster = history.cluster
     is_upgraded = saved.name.endswith("upgraded")
-    cluster.set_up("0.1" if is_upgraded else "0.3")
+    cluster.set_up("0.1" if is_upgraded else "0.4")
     for step in stories.read(stories.PROLOGUE):
         history.take(step)
     if is_upgraded:

@@ -71,6 +71,7 @@ __all__ = [
     "MAX_ROSTER",
     "MAX_WITNESSES",
     "RELEASE",
+    "RELEASES",
     "ROSTER_TYPE",
     "ROSTER_TYPE_2",
     "ROSTER_TYPE_3",
@@ -97,8 +98,10 @@ ROSTER_TYPE_2: Final = "application/vnd.keyquorum.roster.v2+json"
 """The type of rosters with independent witnesses. All others keep the first type, which earlier releases can read."""
 ROSTER_TYPE_3: Final = "application/vnd.keyquorum.roster.v3+json"
 """The type of rosters that name an oldest release. Earlier releases cannot read it, and so cannot take part."""
-RELEASE: Final = "0.3"
-"""The ``oldest_release`` of new clusters. From this release on, the ledger decides what is in force."""
+RELEASES: Final = ("0.3", "0.4")
+"""The values of ``oldest_release``, ascending. From 0.3 on, the ledger decides what is in force."""
+RELEASE: Final = RELEASES[-1]
+"""The ``oldest_release`` of new clusters."""
 _TYPES: Final = (ROSTER_TYPE, ROSTER_TYPE_2, ROSTER_TYPE_3)
 MAX_ROSTER: Final = 4 << 20
 MAX_CUSTODIANS: Final = 64
@@ -159,7 +162,7 @@ class Roster:
     """Digest of the previous roster. It is empty only in version 1."""
     independent: Annotated[tuple[IndependentWitness, ...], _WITNESSES] = ()
     witnesses_needed: Annotated[int, optional(when_read(integer(1, MAX_WITNESSES)), 0)] = 0
-    oldest_release: Annotated[str, optional(one_of({RELEASE}), "")] = ""
+    oldest_release: Annotated[str, optional(one_of(set(RELEASES)), "")] = ""
     """The oldest release that may take part. Empty permits all of them."""
     first_roster: Annotated[str, optional(text("[0-9a-f]{64}"), "")] = ""
     """Digest of the first roster that named an oldest release. It is empty in that roster, and before it."""
@@ -289,6 +292,10 @@ class Roster:
         if not self.oldest_release:
             return ""
         return self.first_roster or self.digest
+
+    def is_at_least(self, release: str) -> bool:
+        """Whether every node has ``release`` or a later one. Only then may the formats of that release be used."""
+        return self.oldest_release in RELEASES[RELEASES.index(release) :]
 
     def payload(self) -> bytes:
         """RFC 8785 JSON."""

@@ -129,6 +129,13 @@ def read_successor(envelope: bytes, current: Roster) -> Roster:
             actual=claimed.first_roster or "none",
             next_step="Make the next roster with `keyquorum roster change` of this release.",
         )
+    if current.oldest_release and not claimed.is_at_least(current.oldest_release):
+        raise RefusedError(
+            Reason.ROSTER,
+            "the oldest release cannot be lowered",
+            expected=current.oldest_release,
+            actual=claimed.oldest_release,
+        )
     return claimed
 
 

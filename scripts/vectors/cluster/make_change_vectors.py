@@ -15,7 +15,7 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.legacy import revocation_lists
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE, Roster, sign_roster
+from keyquorum_core.operators.roster import Roster, sign_roster
 from scripts.vectors.cluster.make_succession_vectors import CUSTODIANS, PEM, YEAR, custodian, people
 from scripts.vectors.vector_files import NOW, Vector, b64, fixed, identity, write
 
@@ -30,7 +30,7 @@ ALICE, DATA, GRANT, SERVICE = identity("alice").public, fixed("data").hex(), "11
 FIRST = Roster(
     "demo", 2, NOW, NOW + YEAR, "main", tuple(custodian(*each) for each in CUSTODIANS), {"at_least": 2}, people("ann"),
     1, (PEM,), LogSigner.from_seeds("demo/ledger", fixed("log 1"), fixed("log 2")).keys, previous="ab" * 32,
-    oldest_release=RELEASE,
+    oldest_release="0.3",
 )  # fmt: skip
 
 

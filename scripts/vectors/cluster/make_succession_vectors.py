@@ -14,7 +14,7 @@ from keyquorum_core.changes.handover import sign_handover, topic
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import RELEASE, Operator, Roster, RosterCustodian
+from keyquorum_core.operators.roster import Operator, Roster, RosterCustodian
 from scripts.vectors.vector_files import NOW, Vector, b64, fixed, identity, recipient, write
 
 PEM = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
@@ -97,7 +97,7 @@ def main() -> None:
     one("another predecessor", "ROSTER", *new, *every, previous="cd" * 32)
     operators = ("ann", "ben", "cleo")
     log = LogSigner.from_seeds("demo/ledger", fixed("l1"), fixed("l2")).keys
-    raised: dict[str, Any] = {"oldest_release": RELEASE, "log_key": log}
+    raised: dict[str, Any] = {"oldest_release": "0.3", "log_key": log}
     one("operators raise the oldest release", "ok", *operators, **raised)
     one("custodians raise the oldest release", "ROSTER", *new, *every, **raised)
     one("the first roster with an oldest release names another", "ROSTER", *operators, **raised, first_roster="cd" * 32)
@@ -110,6 +110,14 @@ def main() -> None:
     ):
         one(name, expect, *operators, previous=first.digest, **change)
         vectors[-1]["current"] = b64(first.payload())
+    for name, expect, before, after in (
+        ("the oldest release is raised to 0.4", "ok", "0.3", "0.4"),
+        ("the oldest release is lowered to 0.3", "ROSTER", "0.4", "0.3"),
+    ):
+        present = dataclasses.replace(first, oldest_release=before)
+        linked = {"previous": present.digest, "first_roster": present.digest}
+        one(name, expect, *operators, **linked, log_key=log, oldest_release=after)
+        vectors[-1]["current"] = b64(present.payload())
     names = ("ann", "ben", "cleo", "mallory", *every)
     old, renewed = identity("ch-1"), identity("mallory").public
     handover = {

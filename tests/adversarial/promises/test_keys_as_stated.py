@@ -389,7 +389,7 @@ async def test_the_status_names_missing_promises_and_a_key_that_takes_no_new_wor
     async with connect(older) as client:
         status = await client.status()
     assert (status.healthy, status.verified) == (True, False)
-    assert "keyquorum roster change --oldest-release 0.3" in printed(status)
+    assert "keyquorum roster change --oldest-release 0.4" in printed(status)
     await next_roster(older, oldest_release=RELEASE, rule={"at_least": 3})
     async with connect(older) as client:
         status = await client.status()

@@ -43,9 +43,13 @@ def test_the_command_raises_it_with_a_warning_and_later_rosters_keep_the_id(comm
     assert (newest.payload_type, newest.cluster_id) == (ROSTER_TYPE_3, peek_roster(raised).digest)
 
 
-@pytest.mark.parametrize(("wanted", "reason"), [("0.1", Reason.ROSTER), ("0.4", Reason.MALFORMED)])
+@pytest.mark.parametrize(
+    ("wanted", "reason"), [("0.1", Reason.ROSTER), ("0.3", Reason.ROSTER), ("0.5", Reason.MALFORMED)]
+)
 def test_it_cannot_be_lowered_or_unknown(committee, wanted, reason):
-    raised = changed(committee, committee.roster, oldest_release="0.3").roster
+    first = changed(committee, committee.roster, oldest_release="0.3").roster
+    raised = changed(committee, first, oldest_release="0.4").roster
+    assert (raised.cluster_id, raised.is_at_least("0.4"), first.is_at_least("0.4")) == (first.digest, True, False)
     with pytest.raises(KeyquorumError) as caught:
         changed(committee, raised, oldest_release=wanted)
     assert caught.value.reason is reason

@@ -308,7 +308,7 @@ def test_who_is_no_operator_revokes_nothing(tmp_path: Path, clock: Clock) -> Non
 def test_new_subjects_need_a_new_oldest_release():
     """An older custodian could not read such a list, and would ignore all its entries (docs/releasing.md)."""
     forms = "\n".join(f"{target} {each.pattern}" for target, each in sorted(TARGETS.items()))
-    assert (RELEASE, hashlib.sha256(forms.encode()).hexdigest()[:16]) == ("0.3", "2d505fd5c9a76b57")
+    assert (RELEASE, hashlib.sha256(forms.encode()).hexdigest()[:16]) == ("0.4", "2d505fd5c9a76b57")
 
 
 @pytest.mark.parametrize("other", [{"at": True}, {"at": 1.0}, {"at": [1]}, {"reason": {}}, {"more": 1}])

@@ -8,6 +8,7 @@ import { need } from "../refusal.js";
 import { Quorum } from "./quorum.js";
 
 export const ROSTER_TYPES = [1, 2, 3].map((version) => payloadType("roster", version));
+const RELEASES = ["0.3", "0.4"];
 const RECOVERY_MAY_CHANGE = [
   "version", "previous", "first_roster", "issued_at", "expires_at", "operators", "operator_threshold",
 ];
@@ -25,7 +26,7 @@ const REQUIRED = {
 };
 const OPTIONAL = {
   witnesses: is.sorted(is.object({ name: is.custodianId, url: is.text, witness_key: is.text }), 1, 16, (w) => w.name),
-  witnesses_needed: is.positive, oldest_release: is.oneOf("0.3"), first_roster: is.digest,
+  witnesses_needed: is.positive, oldest_release: is.oneOf(...RELEASES), first_roster: is.digest,
 };
 
 const byName = (entries, key, value) => new Map(entries.map((each) => [each[key], value(each)]));
@@ -114,7 +115,8 @@ export function openSuccessor(envelope, current) {
   need(next.fields.previous === current.digest, "ROSTER", "the roster has another predecessor");
   // No successor may leave the cluster id, and so permit older releases again.
   need((next.fields.first_roster ?? "") === current.clusterId, "ROSTER", "the roster names another first roster");
-  need(next.clusterId || !current.clusterId, "ROSTER", "the roster permits older releases again");
+  const rank = (roster) => RELEASES.indexOf(roster.fields.oldest_release);
+  need(rank(next) >= rank(current), "ROSTER", "the roster permits older releases again");
 
   const people = [...anyOf(next.operators, current.operators).values()];
   need(people.length <= 64, "ROSTER", "the two rosters have more than 64 operators together");

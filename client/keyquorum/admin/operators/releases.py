@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.operators.roster import RELEASE, Roster
+from keyquorum_core.operators.roster import RELEASE, RELEASES, Roster
 
 __all__ = ["older_nodes", "oldest_release_after"]
 
@@ -22,13 +22,12 @@ def oldest_release_after(current: Roster | None, wanted: str | None) -> str:
     """
     if wanted is None:
         return current.oldest_release if current else RELEASE
-    if wanted not in (_FIRST, RELEASE):
+    known = (_FIRST, *RELEASES)
+    if wanted not in known:
         raise MalformedError(
-            Reason.MALFORMED, "unknown oldest release", expected=f"{_FIRST} or {RELEASE}", actual=ascii(wanted[:16])
+            Reason.MALFORMED, "unknown oldest release", expected=" or ".join(known), actual=ascii(wanted[:16])
         )
-    if wanted == RELEASE:
-        return RELEASE
-    if current and current.oldest_release:
+    if current and _numbers(wanted) < _numbers(current.oldest_release):
         raise RefusedError(
             Reason.ROSTER,
             "the oldest release cannot be lowered",
@@ -36,7 +35,7 @@ def oldest_release_after(current: Roster | None, wanted: str | None) -> str:
             actual=wanted,
             next_step="Upgrade the older nodes.",
         )
-    return ""
+    return "" if wanted == _FIRST else wanted
 
 
 def older_nodes(versions: Mapping[str, str], release: str) -> list[str]:

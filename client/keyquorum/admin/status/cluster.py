@@ -48,7 +48,7 @@ _NOT_PROMISED = (
     "One lying custodian of three can make jobs fail.",
     "The health of custodians and keys is only the coordinator's word.",
 )
-_RAISE = "When every node runs release 0.3, operators run: keyquorum roster change --oldest-release 0.3"
+_RAISE = "When every node runs release 0.4, operators run: keyquorum roster change --oldest-release 0.4"
 _IMPORT = (
     "The ledger lacks the epochs from before the upgrade, so the coordinator could hide one after custodians join. This"
     " ends when every custodian runs with this roster, and the coordinator enters their lists."

@@ -82,7 +82,7 @@ def create(
     ] = None,
     oldest_release: Annotated[
         str | None,
-        typer.Option(metavar="RELEASE", help="The oldest release that may take part: 0.3, or 0.1 for a mixed cluster."),
+        typer.Option(metavar="RELEASE", help="The oldest release that may take part: 0.4, or 0.3 or 0.1 if mixed."),
     ] = None,
     committee: Annotated[str, typer.Option(help="The committee's name.")] = "main",
     days: Annotated[int, typer.Option(help="Days until the roster expires.")] = 365,

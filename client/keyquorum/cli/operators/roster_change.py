@@ -62,7 +62,7 @@ def change(
     witnesses_needed: WitnessesNeededOption = None,
     oldest_release: Annotated[
         str | None,
-        typer.Option(metavar="RELEASE", help="Raise the oldest release that may take part to 0.3. Default: no change."),
+        typer.Option(metavar="RELEASE", help="Raise the oldest release that may take part, to 0.3 or 0.4."),
     ] = None,
     certificates: Annotated[
         bool,
