@@ -6,6 +6,7 @@
 - ``submitted``: a submitted job, and how its key was opened
 - ``job``: the state and the history of a job
 - ``watching``: follows a job's events
+- ``cancelling``: makes custodians refuse a cancelled job
 - ``queue``: priorities, and the list of jobs
 - ``apart``: large inputs and software, which the next job can use again
 - ``arrays``: many jobs from one folder

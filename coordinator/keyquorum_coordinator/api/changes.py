@@ -20,8 +20,8 @@ from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
-from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, only_the_teams_key
-from keyquorum_core.changes.owners import DataSetValue, Notice, ServiceValue, open_owners
+from keyquorum_core.changes.delegations import STORE, SUBMIT, Delegation, Delegations, only_the_teams_key
+from keyquorum_core.changes.owners import DataSetValue, JobCancellation, Notice, ServiceValue, open_owners
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import DataSetHeader
@@ -42,6 +42,8 @@ CHANGE_ROLES: Final = {
 }
 _PUBLIC: Final = frozenset({ROSTER.kind, transfers.KIND})
 """The kinds of changes that every caller may read."""
+_AS_ITSELF: Final = ApprovalRequest, JobCancellation
+"""The changes that a delegate signs under its own identity."""
 _MAX_CONTENTS: Final = 32 << 20
 _Context = Any
 
@@ -104,11 +106,13 @@ class ChangesService(rpc.ChangesServicer):
         if value.owner != peer.name:
             raise RefusedError(Reason.UNKNOWN_OWNER, "the change is another owner's", expected=peer.name)
         # A delegate could store changes under its team's name, with an identity of its own.
-        if peer.delegation is not None and value.acting is None and not isinstance(value, ApprovalRequest):
+        if peer.delegation is not None and value.acting is None and not isinstance(value, _AS_ITSELF):
             raise only_the_teams_key(peer.name)
         # It could show approvers a request in the name of its team or of a colleague.
         if peer.delegation is not None and isinstance(value, ApprovalRequest) and value.delegate != peer.actor:
             raise only_the_teams_key(peer.name)
+        if peer.delegation is not None and isinstance(value, JobCancellation):
+            peer.delegation.require_action(SUBMIT)
         if peer.delegation is not None and isinstance(value, DataSetValue):  # the change would be void
             peer.delegation.require_action(STORE)
             peer.delegation.require_name(value.name)

@@ -16,7 +16,7 @@ from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.subjects import MAX_FOUND, Known
@@ -27,6 +27,8 @@ __all__ = ["find_subject"]
 
 def _of_change(content: bytes) -> PublicIdentity:
     change = peek_bulletin(content)
+    if change.kind == owners.JobCancellation.KIND:
+        raise RefusedError(Reason.UNKNOWN_OWNER, "a cancellation can have a delegate's identity")
     if change.kind == transfers.ACCEPTANCE:
         return transfers.Acceptance.read(change).identity
     return owners.KINDS.get(change.kind, transfers.Transfer).read(change).identity

@@ -1,4 +1,4 @@
-"""The changes that owners sign: what a data set's name means and who may use it, which services run, and withdrawals.
+"""The changes that owners sign: what a data set's name means and who may use it, which services run, and what has ended.
 
 Each names its owner's whole identity, which is part of its topic. So it is valid or void without a list of owners.
 """
@@ -13,7 +13,7 @@ from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger, undated
 from keyquorum_core.changes.epochs import epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
-from keyquorum_core.changes.state import Effect, State, meaning, require_in_time
+from keyquorum_core.changes.state import Effect, State, meaning, require_in_time, roster_in_force
 from keyquorum_core.changes.topics import Topic, number
 from keyquorum_core.changes.transfers import require_in_control, retired
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
@@ -33,7 +33,7 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
+from keyquorum_core.encoding.names import JOB_ID, KEY_ID, PRINCIPAL
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
@@ -45,6 +45,7 @@ __all__ = [
     "MAX_LISTED",
     "CipherValue",
     "DataSetValue",
+    "JobCancellation",
     "ListedGrant",
     "ListedService",
     "Notice",
@@ -52,6 +53,7 @@ __all__ = [
     "OwnerValue",
     "ServiceValue",
     "Withdrawal",
+    "cancelled_job",
     "cipher_topic",
     "cleared",
     "data_set_topic",
@@ -94,6 +96,11 @@ def withdrawn(identity: PublicIdentity, owner: str, name: str) -> Topic:
 def cleared(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
     """The mark that means a running hash of all revocations of a service's name. Its next list must name that."""
     return Topic("cleared", f"{owner}/{name}", identity)
+
+
+def cancelled_job(identity: PublicIdentity, job_id: str) -> Topic:
+    """The topic of this identity's cancellation of a job."""
+    return Topic(JobCancellation.KIND, job_id, identity)
 
 
 def removal_id(data_sha256: str) -> str:
@@ -338,6 +345,28 @@ class Withdrawal(OwnerValue):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class JobCancellation(OwnerValue):
+    """Ends the releases to a job's workers, if ``identity`` owns the job or has signed it. The gate checks that.
+
+    A delegate signs under its own identity. The kind has its own quota, so it cannot keep withdrawals out."""
+
+    KIND: ClassVar[str] = "job-cancellation"
+
+    job: Annotated[str, text(JOB_ID)]
+
+    @property
+    def topic(self) -> Topic:
+        return cancelled_job(self.identity, self.job)
+
+    def effect(self, change: Bulletin, state: State) -> Effect:
+        """It needs no predecessor, and never expires."""
+        # Release 0.3 takes it for a void document of the operators.
+        if not roster_in_force(state).is_at_least("0.4"):
+            raise RefusedError(Reason.UNSUPPORTED, "the cancellation of a job needs the oldest release 0.4")
+        return Effect(self.topic, change.digest)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Notice(OwnerValue):
     """An owner's notice about its data. It needs no predecessor."""
 
@@ -435,7 +464,7 @@ def _storing(value: OwnerValue, delegate: Delegate, state: State) -> Delegation:
 
 KINDS: Final[dict[str, type[OwnerValue]]] = {
     each.KIND: each
-    for each in (DataSetValue, ServiceValue, CipherValue, Withdrawal, Notice, ApprovalRequest, Approval, Delegations)
+    for each in (DataSetValue, ServiceValue, CipherValue, Withdrawal, JobCancellation, Notice, ApprovalRequest, Approval, Delegations)
 }
 _INHERITED: Final = DataSetValue, ServiceValue, Withdrawal, Notice
 """The kinds that an heir needs under a retired identity. It signs the others under its own."""

@@ -191,7 +191,22 @@ def recoveries() -> list[Row]:
     ]
 
 
+def cancelled_jobs() -> list[Row]:
+    """The roster gets the oldest release 0.4 here."""
+    own = owners.JobCancellation(**OF_ALICE, job="a" * 26)
+    members = replace(own, identity=BOB)
+    raised = replace(FIRST, version=3, previous=FIRST.digest, first_roster=FIRST.digest, oldest_release="0.4")
+    return [
+        ("a cancelled job under release 0.3", owned(own), "UNSUPPORTED", {}),
+        ("the oldest release 0.4", sign_roster(raised, [identity("ann")]), "ok", {ROSTER: "3"}),
+        ("a stranger cancels under the owner's identity", owned(own, "bob"), "SIGNATURE", {}),
+        ("a cancelled job", owned(own, last_moment=NOW - 1), "ok", {own.topic: ""}),
+        ("a member cancels under its own identity", owned(members, "bob"), "ok", {members.topic: ""}),
+    ]
+
+
 def main() -> None:
+    rows = *documents(), *teams(), *small_ciphertexts(), *decisions(), *recoveries(), *cancelled_jobs()
     vectors = [
         {
             "name": name,
@@ -200,7 +215,7 @@ def main() -> None:
             "envelope": b64(content),
             "means": {topic.tag: means for topic, means in marks.items()},
         }
-        for name, content, expect, marks in (*documents(), *teams(), *small_ciphertexts(), *decisions(), *recoveries())
+        for name, content, expect, marks in rows
     ]
     write("change-rules", ABOUT, vectors, cluster_id=FIRST.digest)
 

@@ -12,7 +12,7 @@ import pytest
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.delegations import ACTIONS, Delegations
-from keyquorum_core.changes.owners import DataSetValue, ListedGrant, Notice, Withdrawal
+from keyquorum_core.changes.owners import DataSetValue, JobCancellation, ListedGrant, Notice, Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.delegate import SealedToken
 from keyquorum_core.crypto.hpke import seal
@@ -104,6 +104,22 @@ def test_no_one_poses_as_a_member(team):
     team.refuses(team.asks(replace(team.workload(), team=thief.public)), "UNKNOWN_OWNER", "manifest")
     forged = peek_request(team.asks(team.alice).manifest).document.sign(thief)
     team.refuses(team.logged(forged), "SIGNATURE", "manifest")
+
+
+@pytest.mark.parametrize("who", ["team", "member", "workload"])
+def test_only_its_owner_or_its_signer_cancels_a_job(team, who):
+    team.delegate(team.person(), team.ci("submit"))
+    signer = team.workload() if who == "workload" else team.alice
+    request = team.runs(signer)
+    job = peek_request(request.manifest).binding().job_id
+
+    def cancels(identity):
+        assert team.takes(identity, JobCancellation(owner="hospital", identity=identity.public, job=job))
+
+    cancels(Identity.generate())
+    team.serves(request)
+    cancels((team.hospital if who == "team" else signer).identity)
+    team.refuses(request, "REVOKED", "cancellation")
 
 
 def test_a_team_cannot_admit_a_person_or_give_it_anothers_name(team):

@@ -127,6 +127,7 @@ def test_the_list_of_checks_is_the_one_of_the_design() -> None:
         "key",
         "ledger",
         "delegate",
+        "cancellation",
         "start",
         "slots",
         "recipient",

@@ -1,5 +1,6 @@
 """The vectors of docs/spec/changes.md, and the exact bytes of what is signed."""
 
+import base64
 import hashlib
 import json
 
@@ -9,6 +10,7 @@ from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.rules import NO_HISTORY, next_history
 from keyquorum_core.changes.statement import STATEMENT_TYPE, Question, Statement
 from keyquorum_core.crypto.signing import peek_payload, peek_type
+from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -112,3 +114,11 @@ def test_the_members_about_an_inherited_service_are_pinned():
     payload = peek_payload(envelope, STATEMENT_TYPE, "statement")
     assert f'"owner":"bob","owner_fingerprint":"{"06" * 32}","passed_on":"{"07" * 16}",'.encode() in payload
     assert Statement.parse(payload).payload() == payload
+
+
+def test_the_cancellation_of_a_job_is_pinned():
+    (vector,) = (each for each in load("change-rules")["vectors"] if each["name"] == "a cancelled job")
+    change = peek_bulletin(vector["envelope"])
+    assert (change.kind, list(change.body)) == ("job-cancellation", ["identity", "job", "owner"])
+    identity = base64.b64decode(change.body["identity"])
+    assert list(vector["means"]) == [H("keyquorum/v1/topic", b"job-cancellation", b"a" * 26, identity).hex()]

@@ -7,7 +7,7 @@ import pytest
 
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
-from keyquorum_core.changes.owners import KINDS, CipherValue, DataSetValue, Notice, ServiceValue, Withdrawal
+from keyquorum_core.changes.owners import KINDS, CipherValue, DataSetValue, JobCancellation, Notice, ServiceValue, Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
@@ -96,6 +96,7 @@ def one_of_each_kind(**who):
         ServiceValue(**who, name="db"),
         CipherValue(**who, key_id="key-1", name="secrets", oldest=2),
         Withdrawal(**who, service="db"),
+        JobCancellation(**who, job="a" * 26),
         Notice(**who, notice=said),
         ApprovalRequest(**who, to=("bob",), reason="audit", not_after=1, key_id="key-1", classification="personal"),
         Approval(**who, request="11" * 32, refusal="no"),

@@ -1,4 +1,5 @@
 // Changes that owners sign (changes.md, approval.md, delegations.md).
+import { isAtLeast } from "../cluster/roster.js";
 import { H, sha256 } from "../encoding/bytes.js";
 import { canonical } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
@@ -134,6 +135,13 @@ function withdrawal(change, state) {
   return { free: true, timeless: true, marks };
 }
 
+function jobCancellation(change, state) {
+  const { body, owner } = ownerOf(change, state, { job: is.jobId });
+  need(state.roster, "ROSTER", "the ledger has no roster yet");
+  need(isAtLeast(state.roster, "0.4"), "UNSUPPORTED", "the cancellation of a job needs the oldest release 0.4");
+  return { free: true, timeless: true, marks: [mark("job-cancellation", body.job, owner)] };
+}
+
 const EVERYONE = ["*", "repo:*", "system:*", "system:serviceaccount:*", "spiffe:*", "spiffe:/*", "spiffe://*"];
 const [claimName, claimText] = [is.matching("[A-Za-z0-9_.:/\\-]{1,128}"), is.string(1, 512)];
 const claim = ([name, value]) => claimName(name) && claimText(value) && !value.replace(/[:/]\*$/, "").includes("*");
@@ -206,4 +214,5 @@ function approval(change, state) {
 
 export const OWNER_RULES = {
   "data-set": dataSet, service, withdrawal, delegations, cipher, "approval-request": approvalRequest, approval,
+  "job-cancellation": jobCancellation,
 };

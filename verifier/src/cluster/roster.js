@@ -137,3 +137,6 @@ export function openSuccessor(envelope, current) {
   need(rest(next).equals(rest(current)), "ROSTER", "custodians have changed more than the operators");
   return next;
 }
+
+/** Whether every node has this release or a later one. */
+export const isAtLeast = (roster, release) => RELEASES.indexOf(roster.fields.oldest_release) >= RELEASES.indexOf(release);

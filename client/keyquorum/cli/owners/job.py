@@ -286,7 +286,10 @@ def cancel(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Stop a job that has not ended yet. Its log and its output so far are kept."""
+    """Stop a job that has not ended yet. Its log and its output so far are kept.
+
+    Custodians then give its key to no worker. The command warns if they do not all confirm that.
+    """
     with output.client_of(profile, passphrase_file) as client:
         found = client.cancel(job, why=why)
     output.emit(found.as_dict()) if as_json else typer.echo(f"{found.id} {found.state}")

@@ -26,6 +26,7 @@ from keyquorum_core.attestation.roles import AGENT, WORKER
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.approvals import Asker
 from keyquorum_core.changes.delegations import Delegation
+from keyquorum_core.changes.owners import cancelled_job
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.signing import MAX_ENVELOPE, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -248,6 +249,17 @@ class Checks:
             # Anyone can sign a request that names an owner and calls itself a delegate.
             case.delegation = self.delegates.require(signed, signed.delegate, case.revocations, case.now)
 
+    def _check_cancellation(self, case: _Case) -> None:
+        """Neither the job's owner nor its signer has cancelled it. That stops only workers: the owner still needs the
+        key for the log and the output so far."""
+        if not case.request.evidence:
+            return
+        signed = case.verified.manifest
+        topics = [cancelled_job(each, case.verified.job_id) for each in {signed.owner_identity, signed.signer}]
+        # The coordinator could report a job as cancelled, and still run it.
+        if any(self.control.sources.views().each(lambda view: any(map(view.has, topics)))):
+            raise RefusedError(Reason.REVOKED, "this job was cancelled", next_step="Submit a new job.")
+
     def _check_start(self, case: _Case) -> None:
         """The epoch is active, or the job began before the epoch was retired. This does not apply to an owner's own
         data: the owner must read the data to encrypt it under the next epoch, so the old epoch serves it until it is
@@ -447,6 +459,7 @@ CHECKS: Final[tuple[tuple[str, Callable[[Checks, _Case], None]], ...]] = (
     ("key", Checks._check_key),
     ("ledger", Checks._check_ledger),
     ("delegate", Checks._check_delegate),
+    ("cancellation", Checks._check_cancellation),
     ("start", Checks._check_start),
     ("slots", Checks._check_slots),
     ("recipient", Checks._check_recipient),

@@ -1,0 +1,39 @@
+"""What `job cancel` enters in the ledger, and what it says."""
+
+import pytest
+
+from keyquorum_core.changes.owners import cancelled_job
+from tests.support.client_world import job_folder
+from tests.support.keys.live_cluster import connect, older, scene, upgraded_cluster
+
+__all__ = ["older", "scene", "upgraded_cluster"]
+pytestmark = pytest.mark.slow
+
+
+async def submitted(client, folder):
+    return (await client.submit(job_folder(folder / "job"), key="key-1")).id
+
+
+async def test_custodians_know_of_a_cancellation(scene, tmp_path, caplog):
+    async with connect(scene) as client:
+        job = await client.cancel(await submitted(client, tmp_path))
+        assert job.state == "cancelled"
+        assert "cancel" not in caplog.text
+        session = client._jobs._session
+        topic = cancelled_job(job.manifest.owner_identity, job.id)
+        assert (await session.changes("owner").read([topic])).statements.newest(topic).digest
+
+
+async def test_without_a_quorum_a_job_is_cancelled_with_a_warning(scene, tmp_path, caplog):
+    async with connect(scene) as client:
+        job = await submitted(client, tmp_path)
+        for name in scene.committee.ids[1:]:
+            await scene.down(name)
+        assert (await client.cancel(job)).state == "cancelled"
+    assert f"only the coordinator confirms that job {job} is cancelled" in caplog.text
+
+
+async def test_an_older_cluster_cancels_with_a_warning(older, tmp_path, caplog):
+    async with connect(older) as client:
+        assert (await client.cancel(await submitted(client, tmp_path))).state == "cancelled"
+    assert "only under `oldest_release: 0.4`" in caplog.text
