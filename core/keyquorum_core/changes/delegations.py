@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, ClassVar, Final, NamedTuple
 
 from keyquorum_core.attestation.formats.jwt import Token
 from keyquorum_core.changes.owner_value import OwnerValue, ended
+from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import Effect, State, meaning
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate, delegate_digest
@@ -28,7 +29,7 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.operators.bulletin import Bulletin
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 
 if TYPE_CHECKING:
     from keyquorum_core.datasets.header import DataSetHeader
@@ -51,6 +52,7 @@ __all__ = [
     "no_delegation",
     "not_a_sealer",
     "only_the_teams_key",
+    "require_not_removed",
     "sealer",
     "undated",
 ]
@@ -282,6 +284,25 @@ def in_ledger(state: State, owner: str, identity: PublicIdentity, name: str) -> 
     if state.newest(ended(identity, found.id)) is not None:
         raise no_delegation(owner, name)
     return found
+
+
+def require_not_removed(state: State, owner: str, identity: PublicIdentity, person: Delegation) -> None:
+    """The operators' list of members still has the person whom this owner has listed. It says nothing about a name that
+    it never had. Raises :class:`RefusedError` (``UNKNOWN_OWNER``)."""
+    # Release 0.3 lacks this rule, and all custodians must judge alike.
+    if state.roster is None or not state.roster.is_at_least("0.4"):
+        return
+    members = state.newest(Topic("members"))
+    if members is None or state.newest(first_named(person.name)) is None:
+        return
+    # Someone who has left still has its keys.
+    if f"owner {person.name}" not in peek_bulletin(members.content).body:
+        raise RefusedError(Reason.UNKNOWN_OWNER, f"the operators have removed {person.name}")
+    passed_on = state.newest(renamed(person.name))
+    listed = state.newest(delegated(owner, identity, person.digest(identity)))
+    # A list of members has no identities. The delegation is for whoever had the name when it was listed.
+    if passed_on is not None and (listed is None or listed.index < passed_on.index):
+        raise RefusedError(Reason.UNKNOWN_OWNER, f"{person.name} has joined again since {owner} listed that name")
 
 
 def no_delegation(owner: str, name: str) -> RefusedError:

@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple
 
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
-from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger, undated
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger, require_not_removed, undated
 from keyquorum_core.changes.epochs import epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.state import Effect, State, meaning, require_in_time, roster_in_force
@@ -216,7 +216,9 @@ class DataSetValue(OwnerValue):
         named = state.newest(self.topic)
         digest_before = self.topic.read(named)
         if self.delegate is not None:
-            _storing(self, self.delegate, state).require_name(self.name)
+            delegation = _storing(self, self.delegate, state)
+            delegation.require_name(self.name)
+            require_not_removed(state, self.owner, self.identity, delegation)
             # A member could have the team's next rewrap move the data to another key.
             if (
                 named is not None

@@ -9,6 +9,7 @@ from keyquorum_core.changes import handover, owners, transfers, waiting
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegated, sealer, undated
 from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.job.data_notice import DataNotice
@@ -25,6 +26,7 @@ ABOUT = (
 Row = tuple[str, bytes, str, dict[Topic, str]]
 BOB, SLOTS = identity("bob").public, (b"kq-slots" + bytes(24)).hex()
 OF_ALICE: dict[str, Any] = {"owner": "alice", "identity": ALICE}
+OF_CLINIC: dict[str, Any] = {"owner": "clinic", "identity": ALICE}
 
 
 def _revocations(after: bytes, **dates: int) -> bytes:
@@ -191,22 +193,59 @@ def recoveries() -> list[Row]:
     ]
 
 
-def cancelled_jobs() -> list[Row]:
-    """The roster gets the oldest release 0.4 here."""
+def _member_stores(what: str, name: str, expect: str) -> Row:
+    value = owners.DataSetValue(**OF_CLINIC, name=name, digest=DATA, delegate=Delegate(name="bob", identity=BOB))
+    return what, owned(value, "bob"), expect, {value.topic: DATA} if expect == "ok" else {}
+
+
+def removed_members() -> tuple[list[Row], list[Row]]:
+    """The rows before the oldest release 0.4, and those after it."""
+    bob = Delegation(name="bob", fingerprint=BOB.fingerprint, actions=("store",), not_after=NOW + 60, nonce="77" * 16)
+    team, again = Delegations(**OF_CLINIC, delegations=(bob,)), replace(bob, nonce="88" * 16)
+    listed = owned(team)
+    relisted = owned(replace(team, delegations=(again,)), replaces=name_of(listed).digest)
+    term, members = delegated("clinic", ALICE, bob.digest(ALICE)), {Topic("members"): "1"}
+    admitted = change("members", {"owner bob": "aa" * 32}, "ann")
+    removed = change("members", {}, "ann", replaces=name_of(admitted).digest)
+    back = change("members", {"owner bob": "aa" * 32}, "ann", replaces=name_of(removed).digest)
+    other = change("members", {"owner bob": "bb" * 32}, "ann", replaces=name_of(back).digest)
+    first = {team.topic: "", term: str(bob.term), sealer("clinic", ALICE, BOB.fingerprint): ""}
+    second = {team.topic: "", term: str(again.term), owners.ended(ALICE, bob.id): ""}
+    before: list[Row] = [
+        ("another team", listed, "ok", first),
+        ("the operators list its member", admitted, "ok", members | {first_named("bob"): "aa" * 32}),
+        ("the operators remove it", removed, "ok", members),
+        _member_stores("a removed member under release 0.3", "a", "ok"),
+    ]
+    return before, [
+        _member_stores("a removed member", "b", "UNKNOWN_OWNER"),
+        ("the operators list it again", back, "ok", members),
+        _member_stores("a member who is back", "c", "ok"),
+        ("its name passes to another request", other, "ok", members | {renamed("bob"): "bb" * 32}),
+        _member_stores("a member whose name has passed on", "d", "UNKNOWN_OWNER"),
+        ("the team lists that name again", relisted, "ok", second),
+        _member_stores("a member whom the team has listed since", "e", "ok"),
+    ]
+
+
+def release_0_4() -> list[Row]:
+    before, after = removed_members()
     own = owners.JobCancellation(**OF_ALICE, job="a" * 26)
     members = replace(own, identity=BOB)
     raised = replace(FIRST, version=3, previous=FIRST.digest, first_roster=FIRST.digest, oldest_release="0.4")
     return [
+        *before,
         ("a cancelled job under release 0.3", owned(own), "UNSUPPORTED", {}),
         ("the oldest release 0.4", sign_roster(raised, [identity("ann")]), "ok", {ROSTER: "3"}),
         ("a stranger cancels under the owner's identity", owned(own, "bob"), "SIGNATURE", {}),
         ("a cancelled job", owned(own, last_moment=NOW - 1), "ok", {own.topic: ""}),
         ("a member cancels under its own identity", owned(members, "bob"), "ok", {members.topic: ""}),
+        *after,
     ]
 
 
 def main() -> None:
-    rows = *documents(), *teams(), *small_ciphertexts(), *decisions(), *recoveries(), *cancelled_jobs()
+    rows = *documents(), *teams(), *small_ciphertexts(), *decisions(), *recoveries(), *release_0_4()
     vectors = [
         {
             "name": name,

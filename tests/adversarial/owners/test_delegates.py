@@ -302,6 +302,16 @@ def test_a_member_whom_only_the_operators_have_removed_gets_no_key_and_releases_
     assert needs(own) == [(0, until)]
 
 
+@pytest.mark.parametrize("members", [{}, {"owner alice": "bb" * 32}], ids=["removed", "her name is reused"])
+def test_a_member_whom_the_operators_have_removed_removes_no_data_set(own, members):
+    enter(own.committee, lists_alice(own, "aa" * 32))
+    own.delegate(own.person())
+    stored = DataSetValue(**own.who, name="cohort", digest="11" * 32, delegate=own.alice.delegate)
+    assert own.takes(own.alice.identity, stored)
+    enter(own.committee, own.operators_sign("members", members))
+    assert not own.takes(own.alice.identity, replace(stored, digest=""))
+
+
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("member", ["added by hand", "listed", "removed afterwards", "revoked afterwards"])
 def test_a_member_releases_an_epoch_unless_a_running_custodian_knows_of_her_removal(own, member):

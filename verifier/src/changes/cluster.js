@@ -83,6 +83,7 @@ function revocations(change, state) {
 
 function members(change, state) {
   const { marks } = document(change, state);
+  marks[0].kept = new Set(Object.keys(change.body));
   const listed = Object.entries(change.body);
   if (!listed.every(([member, request]) => isMember(member) && is.digest(request))) return { marks };
   // Several requests can have the name of the drills' owner. The highest digest that sets a mark counts.

@@ -60,6 +60,19 @@ export function checkStorer(state, allowed, signer, owner, { issuer }) {
   need(allowed.actions.includes("store"), "DELEGATION", "the delegate may not store");
 }
 
+/** The name of a delegate's mark `delegated`. */
+const delegateName = (body, owner, { name, issuer, fingerprint }) =>
+  `${body.owner}/${H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint)}`;
+
+/** Someone whom the operators have removed still has its keys. */
+function checkNotRemoved(state, body, owner, person) {
+  if (!state.roster || !isAtLeast(state.roster, "0.4") || !state.get("named", person.name)) return;
+  need(state.get("members").kept.has(`owner ${person.name}`), "UNKNOWN_OWNER", "the operators have removed the delegate");
+  const passedOn = state.get("renamed", person.name)?.position ?? 0;
+  const listed = state.get("delegated", delegateName(body, owner, person), owner).position;
+  need(passedOn < listed, "UNKNOWN_OWNER", "the delegate's name has passed to another request");
+}
+
 /** The marks for the ids that the value before had, and this one lacks. */
 function dropped(before, entries, owner) {
   const ids = new Set(entries.map((each) => each.id));
@@ -87,6 +100,7 @@ function dataSet(change, state) {
     const allowed = delegation(state, body, owner);
     checkStorer(state, allowed, signer, owner, body.delegate);
     need(!allowed.names.length || allowed.names.includes(body.name), "DELEGATION", "the delegate lacks this name");
+    checkNotRemoved(state, body, owner, allowed);
     const listed = before?.means === body.digest ? before.kept.grants : [];
     const repeats = added(listed, body.grants).length === 0 && added(body.grants, listed).length === 0;
     need(body.grants.length === 0 || repeats, "DELEGATION", "a delegate cannot grant");
@@ -166,7 +180,7 @@ function delegations(change, state) {
   const marks = [mark("delegations", body.owner, owner, "", list), ...dropped(before?.kept, list, owner)];
   const once = (kind, name) => state.get(kind, name, owner) ?? marks.push(mark(kind, name, owner));
   for (const { id: listed, name, issuer, fingerprint, actions, not_after: end } of list) {
-    const [who, term] = [`${body.owner}/${H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint)}`, `${listed}/${end}`];
+    const [who, term] = [delegateName(body, owner, { name, issuer, fingerprint }), `${listed}/${end}`];
     if (state.get("delegated", who, owner)?.means !== term) marks.push(mark("delegated", who, owner, term));
     if (actions.includes("store")) once("sealer", `${body.owner}/${fingerprint}`);
     if (actions.includes("store") && change.issued_at < end && end <= state.time) once("undated", listed);
