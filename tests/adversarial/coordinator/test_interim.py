@@ -9,7 +9,14 @@ import pickle
 from pathlib import Path
 from types import SimpleNamespace
 
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
 import pytest
+
+from keyquorum.jobs.outcomes.logs import AGAIN, read_log
+from keyquorum_core.errors import Reason, StateError
+from keyquorum_runtime.rpc.claimed import as_claimed
 
 from keyquorum.functions.values import read_value
 from keyquorum.jobs.outcomes.logs import LogReader
@@ -169,6 +176,37 @@ def test_the_live_log_must_be_the_start_of_the_signed_one():
     assert reader.take(KEY, piece(0)) + reader.finish(SIGNER, b"abc") == b"abc"
     with pytest.raises(RefusedError, match="differs"):
         reader.finish(SIGNER, b"xbc")
+
+
+async def shown_log(pieces, signed):
+    """What the owner reads. The coordinator sends each piece in a page of its own."""
+
+    async def unary(method, request):
+        return as_claimed(pb.ReadLogResponse(pieces=pieces[request.after :][:1], ended=request.after >= len(pieces)))
+
+    async def job_key():
+        return 1, SimpleNamespace(purpose_key=lambda purpose: KEY)
+
+    async def result():
+        if signed is None:
+            raise StateError(Reason.STATE, "the job has no result")
+        return MagicMock(log=signed, statement=SimpleNamespace(worker=SIGNER))
+
+    parts = read_log(MagicMock(unary=unary), JOB, job_key, result, follow=False, seconds=1)
+    return b"".join([part async for part in parts])
+
+
+async def test_the_signed_log_replaces_an_invalid_live_log(caplog):
+    junk = pb.LogPiece(signer=SIGNER, content=b"junk")
+    assert await shown_log([piece(0)], b"abc") == b"abc"
+    assert not caplog.text
+    assert await shown_log([junk, piece(0)], b"abc") == b"abc"
+    assert "is invalid" in caplog.text
+    first = LogReader(JOB).take(KEY, piece(0))
+    assert await shown_log([piece(0), junk], b"abc") == first + AGAIN + b"abc"
+    assert await shown_log([piece(0)], b"xbc") == first + AGAIN + b"xbc"
+    with pytest.raises(RefusedError, match="the live log is invalid"):
+        await shown_log([piece(0), junk], None)
 
 
 def test_a_return_value_runs_no_code(tmp_path):

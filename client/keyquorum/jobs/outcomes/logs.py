@@ -1,13 +1,15 @@
 """Reads a job's log: the live pieces of each attempt, then the rest of the log that the last worker signed.
 
 Only a holder of the job's key can make a piece. The coordinator can hold back the end of an attempt that signed no
-result, and reorder such attempts. It cannot change, reorder or skip anything within an attempt.
+result, and reorder such attempts. It cannot change, reorder or skip anything within an attempt. After an invalid piece,
+only the signed log counts.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import re
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -17,7 +19,7 @@ from typing import Final
 from keyquorum.cluster.connection import Connection
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.interim import open_piece
 from keyquorum_core.job.ranks import line_start
 from keyquorum_core.times import duration
@@ -28,13 +30,14 @@ __all__ = ["LogReader", "RanksLogReader", "read_log"]
 
 NEXT_ATTEMPT: Final = b"\n[keyquorum: the job was started again]\n"
 UNFINISHED: Final = b"\n[keyquorum: no worker delivered the end of this log]\n"
+AGAIN: Final = b"\n[keyquorum: the live log was invalid. This is the whole signed log]\n"
+_LOG = logging.getLogger("keyquorum")
 
 
 class LogReader:
     """Decrypts and joins the pieces of one job. Its methods raise :class:`RefusedError` (``ARTIFACT``)."""
 
     def __init__(self, job_id: str) -> None:
-        self.pieces = 0
         self._job_id = job_id
         self._signers: list[str] = []
         self._size = 0
@@ -46,7 +49,6 @@ class LogReader:
         if piece.offset != self._size:
             raise self._refused("a piece is missing or repeated")
         text = open_piece(key, self._job_id, piece.signer, piece.offset, piece.content)
-        self.pieces += 1
         self._size += len(text)
         self._digest.update(text)
         return marker + text
@@ -75,7 +77,6 @@ class RanksLogReader:
     """As :class:`LogReader`, for a job on several machines. It mixes whole lines, which begin with their rank."""
 
     def __init__(self, job_id: str) -> None:
-        self.pieces = 0
         self._job_id = job_id
         self._readers: dict[str, LogReader] = {}
         self._unfinished: dict[str, bytes] = {}
@@ -83,7 +84,6 @@ class RanksLogReader:
 
     def take(self, key: bytes, piece: pb.LogPiece) -> bytes:
         """The lines that the next piece completes."""
-        self.pieces += 1
         return self._lines(piece.signer, lambda reader: reader.take(key, piece))
 
     def finish(self, signers: Sequence[str], log: bytes) -> bytes:
@@ -127,8 +127,11 @@ async def read_log(
     until = time.time() + seconds
     reader: LogReader | RanksLogReader = LogReader(job_id)
     key, ended = b"", False
+    count = 0
+    has_shown = False
+    invalid: KeyquorumError | None = None
     while not ended:
-        request = pb.ReadLogRequest(job_id=job_id, after=reader.pieces)
+        request = pb.ReadLogRequest(job_id=job_id, after=count)
         try:
             async with asyncio.timeout(until - time.time() if follow else None):
                 with connection.waiting(until):
@@ -141,11 +144,19 @@ async def read_log(
             if follow or error.reason is not Reason.UNSUPPORTED:
                 raise
             break  # an older coordinator has only the signed log
-        for piece in page.pieces:
+        count += len(page.pieces)
+        for piece in page.pieces if invalid is None else ():
             if not key:
                 nodes, derived = await job_key()
                 key, reader = derived.purpose_key("telemetry"), RanksLogReader(job_id) if nodes > 1 else reader
-            if text := reader.take(key, piece):
+            try:
+                text = reader.take(key, piece)
+            except (MalformedError, RefusedError) as error:
+                invalid = error
+                _warn(job_id)
+                break
+            if text:
+                has_shown = True
                 yield text
         ended = page.ended
     try:
@@ -153,14 +164,30 @@ async def read_log(
     except JobFailedError as error:
         found = error.result
     except StateError:
-        if not reader.pieces:
+        if invalid is not None:
+            raise invalid from None
+        if not count:
             raise
         yield (reader.rest() if isinstance(reader, RanksLogReader) else b"") + UNFINISHED
         return
     with found:
-        if isinstance(reader, RanksLogReader):
-            rest = reader.finish([each.worker for each in found.ranks], found.log)
-        else:
-            rest = reader.finish(found.statement.worker, found.log)
+        rest = _rest(job_id, reader, found) if invalid is None else None
+        if rest is None:
+            rest = (AGAIN if has_shown else b"") + found.log
         if rest:
             yield rest
+
+
+def _rest(job_id: str, reader: LogReader | RanksLogReader, result: Result) -> bytes | None:
+    """What the pieces lack of the signed log. None if they differ from it."""
+    try:
+        if isinstance(reader, RanksLogReader):
+            return reader.finish([each.worker for each in result.ranks], result.log)
+        return reader.finish(result.statement.worker, result.log)
+    except RefusedError:
+        _warn(job_id)
+        return None
+
+
+def _warn(job_id: str) -> None:
+    _LOG.warning("warning: the live log of job %s is invalid. Only its signed log counts, and follows at its end", job_id)
