@@ -355,3 +355,19 @@ async def test_a_failure_of_which_the_first_rank_hears_before_its_start_is_held_
         end.take(await execution._run(None, None, None))  # no program can start without a folder
         await execution._ended(None)
         assert (end.outcome, end.exit_code, end.reason) == ("failed", 3, "rank 1")
+
+
+@pytest.mark.parametrize("lacks", ["card", "note"])
+async def test_a_rank_that_never_joins_ends_the_attempt(lacks):
+    def as_shown(seat, said):
+        board.now += 200
+        return said
+
+    board = Board(as_shown)
+    if lacks == "note":
+        board.said["1"].card = Card("11" * 32, bytes(32), "192.0.2.1:51820").payload()
+    rank = Rank(board, "0")
+    assert await verdicts(rank) == [Reason.BINDING]
+    assert "not all ranks have joined" in rank.lease.why.message
+    assert rank.lease.why.details == {"check": "agreement"}
+    assert board.now > meeting.JOIN_SECONDS

@@ -16,6 +16,7 @@ from typing import Any, Final
 from keyquorum_core.derivation import MOST_KEYS, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.ranks import AGREEMENT_CHECK, Attempt, Card, Note
+from keyquorum_core.times import duration
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.keys import JobKeys
@@ -25,10 +26,12 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, to_verify
 from keyquorum_runtime.rpc.retry import may_pass
 
-__all__ = ["ENDED", "READY", "Meeting"]
+__all__ = ["ENDED", "JOIN_SECONDS", "READY", "Meeting"]
 
 READY: Final = 1
 ENDED: Final = 2
+JOIN_SECONDS: Final = 900
+"""How long a rank waits for all cards, and then for all first notes. One release can take five minutes."""
 _CALL_SECONDS: Final = 10.0
 _WATCH_SECONDS: Final = 0.25
 _REMEMBERED: Final = 256  # own notes whose time is kept
@@ -78,7 +81,9 @@ class Meeting:
         self._closing.append(self.network.close)
         own = Card(hashlib.sha256(keys.recipient.public).hexdigest(), self.network.public_key, self.network.endpoint)
         request, pause = pb.MeetRequest(card=own.payload(), wants_cards=True), self._quickest
+        began = self._with.lease_clock()
         while (said := await self._call(request)) is None or not all(each.card for each in said):
+            self._require_in_time(began)
             request.card = own.payload() if said is None else b""
             await asyncio.sleep(pause := min(1.0, 1.2 * pause))
         self._cards = [Card.parse(each.card) for each in said[: self.nodes + 1]]
@@ -187,7 +192,9 @@ class Meeting:
         self._own = replace(self._own, number=1)
         request = pb.MeetRequest(notes=[each.seal(self.rank, self._own) for each in possible], number=1)
         pause = self._quickest
+        began = self._with.lease_clock()
         while (said := await self._call(request)) is None or sum(bool(each.notes) for each in said) != self.nodes:
+            self._require_in_time(began)
             if said is not None:
                 del request.notes[:]
             await asyncio.sleep(pause := min(1.0, 1.2 * pause))
@@ -202,12 +209,12 @@ class Meeting:
                 await asyncio.to_thread(self.network.join, peers, attempt.preshared_key)
                 self._agreed.set()
                 return
-        raise RefusedError(
-            Reason.BINDING,
-            "the ranks do not confirm the same cards, headers and grants under the attempt's key",
-            next_step="The job is started again. If this repeats, tell the coordinator's operator.",
-            details={"check": AGREEMENT_CHECK},
-        )
+        raise _no_agreement("the ranks do not confirm the same cards, headers and grants under the attempt's key")
+
+    def _require_in_time(self, began: float) -> None:
+        # A rank that only reports to the coordinator would hold all the others.
+        if self._with.lease_clock() - began > JOIN_SECONDS:
+            raise _no_agreement(f"not all ranks have joined within {duration(JOIN_SECONDS)}")
 
     async def _exchange(self, lease: JobLease) -> None:
         clock = self._with.lease_clock
@@ -277,6 +284,15 @@ class Meeting:
                 # By overloading its tunnel, a job could choose the ranks in this text.
                 why = "a grant withholds the details" if self.restricted else why
                 lease.end(UnavailableError(Reason.UNAVAILABLE, f"the network of the ranks is broken: {why}"))
+
+
+def _no_agreement(why: str) -> RefusedError:
+    return RefusedError(
+        Reason.BINDING,
+        why,
+        next_step="The job is started again. If this repeats, tell the coordinator's operator.",
+        details={"check": AGREEMENT_CHECK},
+    )
 
 
 def _open(attempt: Attempt, rank: int, sealed: Sequence[bytes]) -> Note | None:
