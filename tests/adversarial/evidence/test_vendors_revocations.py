@@ -3,12 +3,15 @@
 import json
 from dataclasses import replace
 
+from contextlib import nullcontext
+
 import pytest
+from cryptography.x509 import ReasonFlags
 
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.collateral.objections import check_against
 from keyquorum_core.errors import KeyquorumError
-from tests.support.vendors import intel_vendor
+from tests.support.vendors import intel_vendor, nvidia
 from tests.support.vendors.collateral import NEWS, NOW, OPERATOR, SIGNER, Custodian, scene
 from tests.support.vendors.vendor_services import DAY, appoint
 
@@ -102,3 +105,21 @@ def test_a_hidden_machines_revocation_outlasts_its_file(scene, news):
     NEWS["amd key"][0](scene.services)
     custodian.refresh()
     assert custodian.kept.warnings() == []
+
+
+@pytest.mark.parametrize(
+    ("news", "why"), [("amd key", None), ("gpu", ReasonFlags.key_compromise), ("gpu", ReasonFlags.certificate_hold)]
+)
+def test_a_final_revocation_outlasts_the_fetchers_folder(scene, monkeypatch, news, why):
+    monkeypatch.setattr(nvidia, "REVOCATION_REASON", why)
+    custodian, (publish, reason) = Custodian(scene), NEWS[news]
+    publish(scene.services)
+    custodian.refresh()
+    scene.needs()
+    for path in (scene.path / "files").iterdir():
+        path.unlink()
+    scene.sleep(60)
+    custodian.refresh()
+    for kept in custodian.kept, Custodian(scene).kept:  # also after a restart
+        with nullcontext() if why is ReasonFlags.certificate_hold else pytest.raises(KeyquorumError, match=reason):
+            check_against(kept.bundle, scene.document.to_bytes(), scene.reference, int(scene.now))

@@ -501,6 +501,9 @@ def rim_maker() -> RimMaker:
 # OCSP
 
 
+REVOCATION_REASON = x509.ReasonFlags.certificate_hold
+
+
 def ocsp_response(
     certificate: Authority,
     issuer: Authority,
@@ -526,7 +529,7 @@ def ocsp_response(
             this_update=_moment(this_update),
             next_update=None if next_update is None else _moment(next_update),
             revocation_time=_moment(this_update) - timedelta(days=1) if revoked else None,
-            revocation_reason=x509.ReasonFlags.certificate_hold if revoked else None,
+            revocation_reason=REVOCATION_REASON if revoked else None,
         )
         .responder_id(ocsp.OCSPResponderEncoding.HASH, signer.certificate)
     )
