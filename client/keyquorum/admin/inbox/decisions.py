@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from keyquorum.admin.inbox.custodians import as_operator, newest_changes, outcomes
 from keyquorum.admin.inbox.effects import Consequence
+from keyquorum.admin.inbox.own_proposals import note_signed, warn_of_lost_proposals
 from keyquorum.admin.inbox.items import MAX_SKIP, REQUEST, Item, OperatorView, State
 from keyquorum.admin.inbox.joining import key_file, register_of, update_profile
 from keyquorum.admin.operators.bulletins import kind_named
@@ -283,6 +284,7 @@ class Inbox:
             if not self.profile.exists():
                 known = update_profile(member, self.profile)
             view = OperatorView(known, self.request, self._decided, self._ask_custodians(known))
+            warn_of_lost_proposals(member.memory, view, self._decided)
             # The board could show a later version next time, so that a document would get no outcome.
             self._complete |= {each.digest: each.kind for each in view.complete_changes()}
             return view
@@ -339,6 +341,7 @@ class Inbox:
         payload = peek_payload(document.envelope, payload_type, "document", MAX_STORED)
         self._send(sign(self._key(), payload_type, payload))
         self._decide(document.digest, b"")
+        note_signed(self._member.memory, document)
         return self.item(document.digest)
 
     def _check(self, view: OperatorView, document: Document) -> None:
