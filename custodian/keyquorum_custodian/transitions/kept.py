@@ -16,8 +16,8 @@ from typing import Final
 from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
-from keyquorum_core.changes import owners, waiting
-from keyquorum_core.changes.approvals import REFUSED, REPLACED, Approval
+from keyquorum_core.changes import decided, handover, owners, waiting
+from keyquorum_core.changes.approvals import REFUSED, REPLACED, Approval, ApprovalRequest
 from keyquorum_core.changes.cancellations import COMPLETED
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.epochs import CATALOGUE, EPOCH, ERASED, ERASURE, Erasure
@@ -28,6 +28,7 @@ from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import MalformedError, RefusedError
+from keyquorum_core.legacy import epoch_lists
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, peek_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, check_follows
@@ -62,6 +63,12 @@ _REVOKED: Final = Topic(REVOCATIONS.name).tag
 _POLICY: Final = Topic(POLICY_KIND).tag
 _OFFERED: Final = 16
 _LISTS: Final = owners.DataSetValue.KIND, owners.ServiceValue.KIND, Delegations.KIND
+_UNREPEATABLE: Final = frozenset(
+    {decided.KIND, handover.KIND, waiting.KIND, epoch_lists.KIND, ApprovalRequest.KIND, owners.JobCancellation.KIND}
+)
+"""The kinds that no one may be able to repeat: custodians sign them by themselves, or their subject has gone."""
+_UNREPEATABLE_SECONDS: Final = 30 * 86400
+"""The warning about those ends after this time."""
 
 
 def _is_time(mark: InForce) -> bool:
@@ -183,8 +190,14 @@ class Kept:
 
     def warnings(self, now: int) -> list[str]:
         """Backups and testimonies lack the kept changes, so a new or restored custodian would not have them."""
-        found = ((tag, change) for tag in self._kept for change in self._changes.kept(tag, MAX_INTEGER))
-        kept = {change.digest for tag, change in found if not self._is_spent(tag, change, now)}
+        kept = {
+            change.digest
+            for tag, changes in self._kept.items()
+            for change, since in changes
+            if change in self._changes.kept(tag, MAX_INTEGER)
+            and (now < since + _UNREPEATABLE_SECONDS or _kind(change) not in _UNREPEATABLE)
+            and not self._is_spent(tag, change, now)
+        }
         if not kept:
             return []
         return [

@@ -5,6 +5,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+
+from keyquorum_core.changes.owners import JobCancellation
 from prometheus_client import CollectorRegistry
 
 from keyquorum_core.changes.approvals import Approval, Asker
@@ -329,6 +331,20 @@ def test_the_warning_ends_with_a_repeated_push_although_its_marks_are_other_ones
     signs(committee, granting(committee, "bb"))
     assert not warns(committee)
     assert committee.nodes["ch-1"].changes.has(ended(committee.owner.identity.public, GRANT))
+
+
+@pytest.mark.parametrize("can_be_repeated", [False, True])
+def test_the_warning_ends_after_a_month_only_if_no_one_can_repeat_the_change(committee, can_be_repeated):
+    withhold_decisions(committee)
+    earlier = dict(committee.ledger.contents)
+    value = JobCancellation(owner=committee.owner.name, identity=committee.owner.identity.public, job="a" * 26)
+    signs(committee, value := granting(committee, "aa") if can_be_repeated else value)
+    lose_changes_after(committee, earlier)
+    committee.clock.now += 29 * DAY
+    assert warns(committee)
+    committee.clock.now += 2 * DAY
+    assert warns(committee) is can_be_repeated
+    assert committee.nodes["ch-1"].changes.has(value.topic)
 
 
 def test_the_warning_stays_while_the_new_log_lists_a_grant_that_a_lost_change_has_ended(committee):
