@@ -25,7 +25,7 @@ from keyquorum_coordinator.ledger.contents import Contents, follows, unpadded
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rosters import keep_roster, older_rosters
-from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
@@ -63,9 +63,11 @@ class Learning:
         self._lost = None if ceremonies.changes is None else LostEpochs(fanout, ceremonies.changes)
         self._next_search = 0.0
         self._has_rosters = False
+        self._intact: set[_Where] = set()
+        """The epochs whose stored certificates were verified since the start."""
 
     async def learn(self) -> None:
-        """Store the unknown epochs that custodians confirm."""
+        """Store the unknown epochs that custodians confirm, and replace false certificates."""
         await self._attempt("rosters", self._learn_rosters)
         epochs = await self._ceremonies.keys()
         known = {(each.key_id, each.epoch) for each in epochs}
@@ -84,6 +86,25 @@ class Learning:
             *(self._attempt(("learn from", name), partial(self._learn_from, name, doubted[name])) for name in doubted)
         )
         await self._search(known)
+        for where in sorted({(each.key_id, each.epoch) for each in epochs if each.state == "active"} - self._intact):
+            await self._attempt(("mend", *where), partial(self._mend, *where))
+
+    async def _mend(self, key_id: str, number: int) -> None:
+        """Replace the stored certificate unless it is valid, and the one that a quorum holds. Clients refuse a list of
+        keys that has one false epoch."""
+        where = key_id, number
+        holders = [link.id for link in self._fanout.links.values() if link.connected and where in link.digests]
+        if not self._fanout.quorum.is_qualified(holders):
+            return
+        stored = await self._ceremonies.certificate(key_id, number)
+        try:
+            found = await asyncio.to_thread(open_certificate, stored, await self._rosters())
+            is_intact = (found.plan.key_id, found.plan.epoch) == where and self._is_listed(found)
+        except KeyquorumError:
+            is_intact = False
+        if not is_intact:
+            await self._learn_one(key_id, number)
+        self._intact.add(where)
 
     async def _learn_rosters(self) -> None:
         """Store the ledger's rosters that this database has missed. No epoch from before a gap could be verified."""
