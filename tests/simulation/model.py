@@ -96,6 +96,8 @@ class Model:
         self.things = {}
         """Keys, grants and encrypted things, by their names in the story."""
         self.revoked = {}
+        self.removed = {}
+        """Whether the operators have taken a person from their list of members."""
         self.teams = defaultdict(dict)
         self.transfers = {}
         """For a previous owner: its successor, and whether that has taken over."""
@@ -128,8 +130,10 @@ class Model:
             team[member] = change(team[member])
 
     def stands(self, person):
-        """Whether the person's identity is neither revoked nor retired."""
-        return min(-self.revoked.get(person, NO), -self.transfers.get(person, ("", NO))[1])
+        """Whether the person's identity is neither revoked, removed nor retired."""
+        return min(
+            -self.revoked.get(person, NO), -self.removed.get(person, NO), -self.transfers.get(person, ("", NO))[1]
+        )
 
     def is_successor(self, person, owner):
         successor, has_taken_over = self.transfers.get(owner, ("", NO))

@@ -1,11 +1,15 @@
 """What owners and operators do. Each step acts through the real client, and then updates or asks the model."""
 
 import io
+import json
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
+from unittest.mock import patch
 
 from keyquorum import Reason, StateError
+from keyquorum_coordinator.jobs.stored.store import JobStore
 from tests.simulation import programs
 from tests.simulation.cluster import AS_OPERATOR, CONTROLS
 from tests.simulation.kernel import clock
@@ -285,6 +289,16 @@ def transfer(history, owner, other):
         history.model.transfers[owner] = other, after(NO, YES, accepted.ok and shown.value == other)
 
 
+@step("revocations", 0)
+def remove_person(history, other):
+    """The operators remove an owner. The coordinator helps that person, and still accepts its certificate."""
+    owners = json.loads(Path("cluster.yaml").read_text())["owners"]
+    history.cluster.declare(owners={name: words for name, words in owners.items() if name != other})
+    with patch("keyquorum_coordinator.board.store.refuse_earlier"):
+        outcome = _apply(history)
+    history.model.removed[other] = after(history.model.removed.get(other, NO), YES, outcome.ok)
+
+
 @step("revocations", 0.4)
 def revoke_owner(history, other):
     _set_revoked(history, other, YES, "")
@@ -383,6 +397,19 @@ def cancel(history, job):
         job.cancelled_at = job.cancelled_at or clock.now
 
 
+@step("jobs", 0)
+def feign_cancel(history, job):
+    """The coordinator reports the job as cancelled, and still gives it to a worker. Custodians must refuse it."""
+
+    async def feigned(store, job_id, why):
+        return replace(await store.get(job_id), cancelling=True)
+
+    with patch.object(JobStore, "cancel", feigned):
+        outcome = history.call(job.owner, lambda client: client.cancel(job.id))
+    if outcome.ok and not history.faults:
+        job.cancelled_at = job.cancelled_at or clock.now
+
+
 @step("revocations")
 def revoke_job(history, job):
     job.exists = MAYBE
@@ -413,3 +440,4 @@ def _apply(history):
     permitted = history.model.permitted
     permitted["payroll"] = after(permitted["payroll"], history.declared_payroll, outcome.ok)
     history.must_work(outcome)
+    return outcome

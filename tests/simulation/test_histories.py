@@ -107,6 +107,17 @@ def test_a_story_that_has_failed_once(simulate, story):
     assert "rotate k0 -> ok" in simulate("--story", story).partition("The story has ended")[2]
 
 
+def test_the_coordinator_helps_neither_a_cancelled_job_nor_a_removed_person(simulate):
+    story = (
+        "2-of-3; submit alice k0 later j1; feign_cancel j1; add_member alice carol; remove_person carol;"
+        "member_remove carol d0"
+    )
+    told, _, audit = simulate("--story", story).partition("The story has ended")
+    assert "feign_cancel j1 -> ok" in told
+    assert "remove_person carol -> ok" in told
+    assert "pull alice d0 -> ok" in audit
+
+
 def test_a_seed_repeats_every_message(simulate):
     story = "2-of-3; lose_messages de-1; crash_after coordinator 4; rotate k0; restart; push bob k0 d1"
     first, again, other = (re.findall(r"messages (\w{12})", simulate("--story", story, "--seed", n)) for n in "112")

@@ -93,16 +93,15 @@ class Learning:
         """Replace the stored certificate unless it is valid, and the one that a quorum holds. Clients refuse a list of
         keys that has one false epoch."""
         where = key_id, number
-        holders = [link.id for link in self._fanout.links.values() if link.connected and where in link.digests]
-        if not self._fanout.quorum.is_qualified(holders):
+        holders: dict[str, list[str]] = defaultdict(list)
+        for link in self._fanout.links.values():
+            if link.connected and not link.restored and where in link.digests:
+                holders[link.digests[where]].append(link.id)
+        held = next((digest for digest, names in holders.items() if self._fanout.quorum.is_qualified(names)), "")
+        if not held:
             return
         stored = await self._ceremonies.certificate(key_id, number)
-        try:
-            found = await asyncio.to_thread(open_certificate, stored, await self._rosters())
-            is_intact = (found.plan.key_id, found.plan.epoch) == where and self._is_listed(found)
-        except KeyquorumError:
-            is_intact = False
-        if not is_intact:
+        if not await asyncio.to_thread(_is_intact, stored, held, await self._rosters()):
             await self._learn_one(key_id, number)
         self._intact.add(where)
 
@@ -246,6 +245,17 @@ def _predecessor(envelope: bytes, later: Roster) -> Document | None:
             # A hostile coordinator could have entered the first roster without signatures, which is valid.
             return None if roster.first_roster and found.missing(roster) else found
     return None
+
+
+def _is_intact(envelope: bytes, digest: str, rosters: Sequence[Roster]) -> bool:
+    """Whether the certificate has this digest, and valid signatures if its roster is known."""
+    try:
+        found = peek_certificate(envelope)
+        if any(each.digest == found.plan.roster_digest for each in rosters):
+            open_certificate(envelope, rosters)
+    except KeyquorumError:
+        return False
+    return found.digest == digest
 
 
 def _says_erased(statement: Statement, claimed: ClaimedEpoch, tag: str) -> bool:

@@ -1,4 +1,4 @@
-"""The changes that owners sign: what a data set's name means and who may use it, which services run, and what has ended.
+"""The changes that owners sign: what a data set's name means and who may use it, which services run, and what ends.
 
 Each names its owner's whole identity, which is part of its topic. So it is valid or void without a list of owners.
 """
@@ -466,7 +466,17 @@ def _storing(value: OwnerValue, delegate: Delegate, state: State) -> Delegation:
 
 KINDS: Final[dict[str, type[OwnerValue]]] = {
     each.KIND: each
-    for each in (DataSetValue, ServiceValue, CipherValue, Withdrawal, JobCancellation, Notice, ApprovalRequest, Approval, Delegations)
+    for each in (
+        DataSetValue,
+        ServiceValue,
+        CipherValue,
+        Withdrawal,
+        JobCancellation,
+        Notice,
+        ApprovalRequest,
+        Approval,
+        Delegations,
+    )
 }
 _INHERITED: Final = DataSetValue, ServiceValue, Withdrawal, Notice
 """The kinds that an heir needs under a retired identity. It signs the others under its own."""

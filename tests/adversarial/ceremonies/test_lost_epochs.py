@@ -13,8 +13,8 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.crypto.signing import Identity, sign_many
-from keyquorum_core.errors import Reason
+from keyquorum_core.crypto.signing import Identity, peek_payload, sign_many
+from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_custodian.server.calls import description
 from tests.support.keys.erasures import approved
@@ -112,3 +112,16 @@ async def test_an_idle_coordinator_asks_seldom_and_gets_no_list_twice(scene, mon
     await tending.look()
     assert (ask.call_count, read.call_count) == (1, 0)
     assert ask.call_args.args[0].known_lists
+
+
+@pytest.mark.parametrize("damage", ["bytes", "signatures"])
+async def test_a_damaged_certificate_is_replaced_by_that_of_the_custodians(upgraded_cluster, damage):
+    server = upgraded_cluster.running.server
+    payload = peek_payload(await server.ceremonies.certificate("key-1", 1), CERTIFICATE_TYPE, "certificate")
+    false = b"damaged" if damage == "bytes" else sign_many([Identity.generate()], CERTIFICATE_TYPE, payload)
+    await execute(upgraded_cluster, update(KeyRow).values(certificate=false))
+    async with connect(upgraded_cluster) as client:
+        with pytest.raises(KeyquorumError):
+            await client.keys()
+        await server.tending.look()
+        assert [(each.key_id, each.state) for each in await client.keys()] == [("key-1", "active")]

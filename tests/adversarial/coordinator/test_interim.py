@@ -8,20 +8,14 @@ import os
 import pickle
 from pathlib import Path
 from types import SimpleNamespace
-
-from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
 
-from keyquorum.jobs.outcomes.logs import AGAIN, read_log
-from keyquorum_core.errors import Reason, StateError
-from keyquorum_runtime.rpc.claimed import as_claimed
-
 from keyquorum.functions.values import read_value
-from keyquorum.jobs.outcomes.logs import LogReader
+from keyquorum.jobs.outcomes.logs import AGAIN, LogReader, read_log
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.errors import RefusedError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.artifact import binding
 from keyquorum_core.job.interim import checkpoint_binding, open_piece, seal_piece
 from keyquorum_core.job.manifest import Resources
@@ -30,6 +24,7 @@ from keyquorum_gpu_worker.attempt.snapshot import ChangedError, Snapshots
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.claimed import as_claimed
 
 JOB, OTHER, SIGNER = "a" * 26, "b" * 26, "5a" * 32
 JOB_KEY = DerivedKey(root=bytes(32), context=bytes(32), key_check=bytes(16))

@@ -1,9 +1,8 @@
 """Neither a host nor the coordinator can make a custodian overlook a vendor's revocation."""
 
 import json
-from dataclasses import replace
-
 from contextlib import nullcontext
+from dataclasses import replace
 
 import pytest
 from cryptography.x509 import ReasonFlags

@@ -5,13 +5,11 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-
-from keyquorum_core.changes.owners import JobCancellation
 from prometheus_client import CollectorRegistry
 
 from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
-from keyquorum_core.changes.owners import CipherValue, DataSetValue, ListedGrant, cleared, ended
+from keyquorum_core.changes.owners import CipherValue, DataSetValue, JobCancellation, ListedGrant, cleared, ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity

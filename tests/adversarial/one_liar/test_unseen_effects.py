@@ -53,6 +53,19 @@ def test_a_cosigner_is_told_that_a_list_cancels_her_own_removal(scene, monkeypat
     assert "It cancels members, version 2" in str(scene.inbox("olga").item(made.digest).changes)
 
 
+@pytest.mark.parametrize("is_completed", [False, True])
+def test_a_signer_is_told_once_that_her_proposal_has_left_the_board(scene, caplog, is_completed):
+    own = removal(scene)
+    scene.inbox("olga").propose(Document.peek(sign_bulletin(own, ())))
+    scene.inbox("olga").items()
+    rival = next_members(scene, body={**scene.board.members(), "owner bob": scene.request("bob").digest})
+    post(scene, own if is_completed else replace(rival, version=own.version), "per", "quinn")
+    assert "has left the board" not in caplog.text
+    for _ in range(2):
+        scene.inbox("olga").items()
+        assert caplog.text.count("members, version 2, but it has left the board") == (not is_completed)
+
+
 def test_policies_that_decide_differently_never_read_the_same(scene):
     """One letter in a comment must not change how the backslashes of its line appear."""
     strict = RULE + r' unless { "a\\" == "b" } // " != "" } // caf\xe9' + "\n"

@@ -20,6 +20,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
+from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.offline.policy.controls import read_controls
@@ -120,6 +121,14 @@ def test_only_its_owner_or_its_signer_cancels_a_job(team, who):
     team.serves(request)
     cancels((team.hospital if who == "team" else signer).identity)
     team.refuses(request, "REVOKED", "cancellation")
+
+
+def test_the_owner_still_gets_the_key_of_a_cancelled_job(team):
+    job = team.committee.manifest(owner="hospital", owner_identity=team.who["identity"], owner_hpke=team.worker.public)
+    signed = sign_manifest(job, team.hospital.identity)
+    assert team.takes(team.hospital.identity, JobCancellation(**team.who, job=peek_request(signed).binding().job_id))
+    team.refuses(team.logged(signed, team.evidence), "REVOKED", "cancellation")
+    team.serves(team.logged(signed))
 
 
 def test_a_team_cannot_admit_a_person_or_give_it_anothers_name(team):

@@ -7,7 +7,15 @@ import pytest
 
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
-from keyquorum_core.changes.owners import KINDS, CipherValue, DataSetValue, JobCancellation, Notice, ServiceValue, Withdrawal
+from keyquorum_core.changes.owners import (
+    KINDS,
+    CipherValue,
+    DataSetValue,
+    JobCancellation,
+    Notice,
+    ServiceValue,
+    Withdrawal,
+)
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity

@@ -10,6 +10,7 @@ See docs/guides/operator/inbox.md.
 - ``consequences``: what a change would do to the holdings
 - ``items``: the items in the inbox
 - ``decisions``: lists, signs, refuses and postpones
+- ``own_proposals``: warns when a signed proposal has left the board
 - ``declaration``: reads ``cluster.yaml``
 - ``planning``: the documents that make the cluster match ``cluster.yaml``
 - ``mixed_plans``: warns of a plan that both restricts and permits

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final, Self
 
 from keyquorum.admin.inbox.custodians import as_operator, newest_changes, outcomes
 from keyquorum.admin.inbox.effects import Consequence
-from keyquorum.admin.inbox.own_proposals import note_signed, warn_of_lost_proposals
 from keyquorum.admin.inbox.items import MAX_SKIP, REQUEST, Item, OperatorView, State
 from keyquorum.admin.inbox.joining import key_file, register_of, update_profile
+from keyquorum.admin.inbox.own_proposals import note_signed, warn_of_lost_proposals
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.admin.operators.lineage import is_too_late
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock

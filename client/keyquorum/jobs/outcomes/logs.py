@@ -190,4 +190,6 @@ def _rest(job_id: str, reader: LogReader | RanksLogReader, result: Result) -> by
 
 
 def _warn(job_id: str) -> None:
-    _LOG.warning("warning: the live log of job %s is invalid. Only its signed log counts, and follows at its end", job_id)
+    _LOG.warning(
+        "warning: the live log of job %s is invalid. Only its signed log counts, and follows at its end", job_id
+    )
