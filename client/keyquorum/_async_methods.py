@@ -237,7 +237,10 @@ class AsyncMethods:
                 yield item
 
     async def cancel(self, job_id: JobId, *, why: str = "") -> Job:
-        """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history."""
+        """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history.
+
+        Custodians then give its key to no worker. This logs a warning if they do not all confirm that.
+        """
         return await self._jobs.cancel(job_id, why=why)
 
     async def delete(self, job_id: JobId) -> bool:

@@ -177,7 +177,10 @@ class SyncMethods(ABC):
         return self._iterate(self._async.logs(job_id, follow=follow, timeout=timeout))
 
     def cancel(self, job_id: JobId, *, why: str = "") -> Job:
-        """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history."""
+        """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history.
+
+        Custodians then give its key to no worker. This logs a warning if they do not all confirm that.
+        """
         return self._run(self._async.cancel(job_id, why=why))
 
     def delete(self, job_id: JobId) -> bool:
