@@ -26,8 +26,9 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bull
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.keystore.restore_state import Mark, RestoreState
 from keyquorum_custodian.legacy.older_list import OlderList
+from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.trust import bulletins
-from keyquorum_custodian.trust.bulletins import Bulletins, Source
+from keyquorum_custodian.trust.bulletins import Source
 
 ALICE, OTHER, CLUSTER_ID, NOW = "a" * 64, "b" * 64, "c" * 64, 1_800_000_000
 TOPIC, OLGA = Topic(REVOCATIONS.name), Identity.generate()
@@ -122,7 +123,9 @@ def _run(custodian, upgraded, newest, marked, given, source):
     restore = RestoreState(disk)
     restore.mark = custodian.mark
     trust = {"cluster": "demo", "operators": {}, "threshold": 1, "cluster_id": ledger.cluster_id}
-    held = Bulletins(Path(__file__).with_name("none"), [REVOCATIONS], keystore=disk, clock=lambda: NOW, **trust)
+    held = protocol_of(ledger).bulletins(
+        Path(__file__).with_name("none"), [REVOCATIONS], keystore=disk, clock=lambda: NOW, **trust
+    )
     older = OlderList(ledger, held, disk, restore, served_before=custodian.served_before)
     vars(older).update(custodian.memory)
     for document, by in ((given, source), (newest, Source.LEDGER)):

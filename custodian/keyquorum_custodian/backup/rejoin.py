@@ -115,7 +115,7 @@ class Restoration:
     def _joint_return(self) -> JointReturn | None:
         """None unless other custodians have lost their keys together with this one."""
         mark = self._restore_state.mark
-        before = roster_of_loss(self._keystore, self._roster, self._me) if mark and self._roster.cluster_id else None
+        before = roster_of_loss(self._keystore, self._roster, self._me) if mark else None
         if mark is None or before is None:
             return None
         joint = JointReturn(
@@ -162,9 +162,7 @@ class Restoration:
                 actual="an unknown nonce" if asked_at is None else f"a nonce that is {duration(now - asked_at)} old",
                 next_step="Get a new nonce from this custodian, and ask the others again.",
             )
-        # A testimony can stay missing for good, and the coordinator could then skip every review of the admin.
-        if not (mark.proved_at and self._roster.cluster_id):  # check
-            self._accept(documents)
+        self._take_documents(mark, documents)
         try:
             if self._joint is not None and not mark.proved_at:
                 proof = self._judge_jointly(self._joint, mark, nonce, now, testimonies, cosigned)
@@ -282,9 +280,13 @@ class Restoration:
         if proof.withhold or proof.retire:
             self._take(mark, proof, "a late testimony reports the end of epochs")
 
-    def _accept(self, documents: Iterable[bytes]) -> None:
+    def _take_documents(self, mark: Mark, documents: Iterable[bytes]) -> None:
+        # A testimony can stay missing for good, and the coordinator could then skip every review of the admin.
+        if not mark.proved_at:  # check
+            self._accept(documents, Source.LEDGER)
+
+    def _accept(self, documents: Iterable[bytes], source: Source) -> None:
         # The admin's approval of the restore stands for the review of these documents.
-        source = Source.LEDGER if self._roster.cluster_id else Source.PIN
         for envelope in list(documents)[:_MAX_DOCUMENTS]:
             with contextlib.suppress(KeyquorumError):  # continue without a document that is refused
                 claimed = peek_bulletin(envelope)
@@ -419,9 +421,6 @@ class Restoration:
         """The operators' other documents that are from before the upgrade, and that ``subject`` can use.
 
         Neither the ledger nor the board brings them, so an older version in a backup would stay in force."""
-        # A custodian of an older release would wait for kinds that it never takes.
-        if not self._roster.cluster_id:
-            return {}
         found = {}
         for kind in OPTIONAL_KINDS:
             row = self._keystore.bulletin(kind)

@@ -18,12 +18,12 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.backup.unproven import RETURN, withdraw_question
+from keyquorum_custodian.decide.replacements import have_stopped, seeds_for
 from keyquorum_custodian.keystore.restore_state import Mark
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.trust.approvals import APPROVED, REJECTED, Approvals
-from keyquorum_custodian.trust.replacements import have_stopped, seeds_for
 from keyquorum_runtime.timestamps import moment
 
 __all__ = ["JointReturn", "roster_of_loss"]

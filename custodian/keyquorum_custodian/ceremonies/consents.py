@@ -90,7 +90,7 @@ class OpenConsents:
         seat = self._seat
         for ceremony_id, key_id, epoch, since in seat.keystore.select(_APPROVED, seat.now() - PLAN_LIFETIME):
             approval = seat.keystore.approval(str(ceremony_id))
-            if approval is None or approval.decision != APPROVED or not seat.BY_LEDGER:
+            if approval is None or approval.decision != APPROVED:
                 continue
             if seat.changes.decided(ceremony_topic(str(ceremony_id))) is None:
                 age = seat.now() - number(since)

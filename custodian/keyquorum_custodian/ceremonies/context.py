@@ -10,11 +10,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import ClassVar, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from keyquorum_core.ceremony.make import Seed, refused
-from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.states import MOVES, State, Step
+from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, open_plan
+from keyquorum_core.ceremony.states import MOVES, Kind, State, Step
 from keyquorum_core.changes.epochs import erasure_of
 from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign
 from keyquorum_core.encoding.transcript import transcript
@@ -49,8 +49,6 @@ class CeremonySeat(Seat):
 
     Methods that only open or sign statements can be called from any thread, all others from the keystore's thread.
     """
-
-    BY_LEDGER: ClassVar[bool] = True
 
     identity: Identity
     keystore: Keystore
@@ -117,6 +115,22 @@ class CeremonySeat(Seat):
     async def seeds(self, row: EpochRow | CeremonyRow) -> dict[int, Seed]:
         """See :func:`keyquorum_custodian.keys.seeds.for_step`."""
         return await seeds.for_step(self.permit, self.keystore, row, self.work)
+
+    def open_plan(self, envelope: bytes) -> OrderedPlan:
+        """The plan, if enough operators of the roster have signed it."""
+        return open_plan(envelope, self.roster.operator_identities(), self.roster.operator_threshold, by_ledger=True)
+
+    def is_bound(self, kind: Kind) -> bool:
+        """Whether the new seeds depend on the headers. The plan names the roster, so all participants agree on this."""
+        return kind is Kind.ROTATE
+
+    def store_proposal(self, row: CeremonyRow, answer: bytes, *, fresh: bool) -> None:
+        """Inside a transaction. ``fresh``: the row is not stored yet."""
+        if fresh:
+            self.keystore.insert_ceremony(row, self.now())
+        else:
+            self.keystore.move_ceremony(row.ceremony_id, State.PROPOSED, self.now())
+        self.keystore.save_answer(row.ceremony_id, Step.PROPOSE, hashlib.sha256(row.plan).digest(), answer)
 
     def consent(self, plan: CeremonyPlan) -> bytes:
         """This custodian's consent to a checked plan for an erasure."""

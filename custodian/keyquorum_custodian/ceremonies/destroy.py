@@ -48,11 +48,7 @@ class Destroying:
         seat = self._seat
         answer = seat.consent(plan)
         with seat.keystore.transaction():
-            if fresh:
-                seat.keystore.insert_ceremony(row, seat.now())
-            else:
-                seat.keystore.move_ceremony(row.ceremony_id, State.PROPOSED, seat.now())
-            seat.keystore.save_answer(row.ceremony_id, Step.PROPOSE, hashlib.sha256(row.plan).digest(), answer)
+            seat.store_proposal(row, answer, fresh=fresh)
         return answer
 
     def erase(self, ceremony_id: str, consents: list[bytes]) -> bytes:

@@ -78,12 +78,8 @@ class Making:
         seat = self._seat
         recipient, answer = await seat.work(self._make_key, plan)
         with seat.keystore.transaction():
-            if fresh:
-                seat.keystore.insert_ceremony(row, seat.now())
-            else:
-                seat.keystore.move_ceremony(row.ceremony_id, State.PROPOSED, seat.now())
+            seat.store_proposal(row, answer, fresh=fresh)
             seat.keystore.save_ceremony_key(row.ceremony_id, recipient)
-            seat.keystore.save_answer(row.ceremony_id, Step.PROPOSE, hashlib.sha256(row.plan).digest(), answer)
         return answer
 
     def _make_key(self, plan: CeremonyPlan) -> tuple[RecipientKey, bytes]:
@@ -206,7 +202,7 @@ class Making:
             given[sender] = open_parts(plan, opened[sender], sender, seat.me, part, recipient)
         digests = {name: header.digest for name, header in opened.items()}
         # Custodians that have seen other keys or blobs get other seeds, and so never sign the same certificate.
-        bound = make.headers_digest(digests) if self._is_bound(plan.kind) else b""
+        bound = make.headers_digest(digests) if self._seat.is_bound(plan.kind) else b""
         seeds = make.derive_seeds(plan.quorum, plan.ceremony_id, seat.me, given, opened.keys(), before, bound)
         commitments = Commitments.to_seeds(plan, seat.me, falsify(seeds) if falsify else seeds, digests)
         return seeds, self._say(make.COMMITMENTS_TYPE, commitments)
@@ -340,10 +336,6 @@ class Making:
 
     # -- helpers of the steps --------------------------------------------------------------------------------------
 
-    def _is_bound(self, kind: Kind) -> bool:
-        """Whether the new seeds depend on the headers. The plan names the roster, so all participants agree on this."""
-        return kind is Kind.ROTATE and self._seat.BY_LEDGER
-
     def _open(self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
         return self._seat.open_said(envelope, payload_type, kind.parse, kind.NAME)
 
@@ -355,7 +347,7 @@ class Making:
 
         For bound seeds, a custodian of release 0.3 can repeat a statement with new signatures.
         """
-        if not self._is_bound(row.kind):
+        if not self._seat.is_bound(row.kind):
             return envelopes
         return await self._seat.work(lambda: [_without_signatures(each, payload_type) for each in envelopes])
 

@@ -12,9 +12,9 @@ from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.times import duration
 from keyquorum_custodian.backup.records import still_contained
 from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.decide.replacements import gets_seeds
 from keyquorum_custodian.keystore.records import ApprovalRow
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_custodian.trust.replacements import gets_seeds
 from keyquorum_runtime.timestamps import moment
 
 __all__ = ["as_of_now", "asked_by", "difference"]

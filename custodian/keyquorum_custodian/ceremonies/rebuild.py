@@ -68,11 +68,7 @@ class Rebuilding:
         with seat.keystore.transaction():
             if recipient is not None:
                 seat.keystore.save_ceremony_key(row.ceremony_id, recipient)
-            if fresh:
-                seat.keystore.insert_ceremony(row, seat.now())
-            else:
-                seat.keystore.move_ceremony(row.ceremony_id, State.PROPOSED, seat.now())
-            seat.keystore.save_answer(row.ceremony_id, Step.PROPOSE, hashlib.sha256(row.plan).digest(), answer)
+            seat.store_proposal(row, answer, fresh=fresh)
         return answer
 
     async def repeat(self, row: CeremonyRow, plan: CeremonyPlan) -> bytes:

@@ -16,7 +16,7 @@ from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
-from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedPlan, open_plan
+from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedPlan
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, REBUILDING, Kind, State, Step
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
@@ -26,14 +26,14 @@ from keyquorum_custodian.ceremonies.make import Making, Shared
 from keyquorum_custodian.ceremonies.preview import as_of_now, asked_by, difference
 from keyquorum_custodian.ceremonies.rebuild import Rebuilding
 from keyquorum_custodian.config import AUTOMATIC
-from keyquorum_custodian.decide.ceremonies.newcomers import is_for_newcomer, newcomers
+from keyquorum_custodian.decide.ceremonies.approval import needed_approval
+from keyquorum_custodian.decide.ceremonies.newcomers import newcomers
 from keyquorum_custodian.decide.ceremonies.policy import OwnPolicy
 from keyquorum_custodian.decide.ceremonies.steps import check_plan_now, check_standing, permit_step
 from keyquorum_custodian.decide.release.policy import Policies
 from keyquorum_custodian.keystore.records import CeremonyRow
 from keyquorum_custodian.offload import Work, at_once, on_the_spot
-from keyquorum_custodian.trust.approvals import Approvals, category
-from keyquorum_custodian.trust.replacements import gets_seeds
+from keyquorum_custodian.trust.approvals import Approvals
 
 __all__ = ["Ceremonies", "Proposed", "SealedPart", "Shared", "Steps"]
 
@@ -132,10 +132,8 @@ class Steps:
         """
         # With an old backup, this custodian could sign a second certificate for one epoch.
         self._seat.restore_state.require_proved()
-        roster = self._seat.roster
         work = on_the_spot if len(envelope) <= SHORT_PLAN else self._seat.work
-        operators = roster.operator_identities()
-        ordered = await work(open_plan, envelope, operators, roster.operator_threshold, by_ledger=self._seat.BY_LEDGER)
+        ordered = await work(self._seat.open_plan, envelope)
         async with self._turn(ordered.plan.key_id):
             return await self._propose(ordered, certificate, rosters)
 
@@ -199,32 +197,25 @@ class Steps:
     async def _require_approval(self, plan: CeremonyPlan, row: CeremonyRow, *, fresh: bool = False) -> None:
         """Raise ``APPROVAL`` until this custodian's admin has approved the plan. The first call asks the operator.
         ``fresh``: the row is not stored yet."""
-        # A rotation needs no admin, and a replacement can be absent from it or copy the others' commitments.
-        is_first_gift = row.state is State.PENDING and await is_for_newcomer(self._seat, plan)
-        kind = str(Kind.REPLACE) if is_first_gift else category(plan)
-        if self._approvals.automatic(kind):
-            return
+        kind = await needed_approval(self._seat, self._approvals, plan, is_pending=row.state is State.PENDING)
         asked = self._keystore.approval(plan.ceremony_id)
-        if kind == Kind.REPLACE and (asked is None or not asked.decision) and self._has_approved_keys_of(plan.target):
-            if asked is not None:
+        if not kind:
+            if asked is not None and not asked.decision:
                 with self._keystore.transaction():
                     self._approvals.forget(plan.ceremony_id)
             return
         if asked is None:
-            new_keys = [plan.target] if is_first_gift else await newcomers(self._seat, plan)
+            new_keys = (
+                [plan.target]
+                if plan.kind is Kind.REPAIR and kind == Kind.REPLACE
+                else await newcomers(self._seat, plan)
+            )
             lines = difference(self._seat, plan, new_keys)
             with self._keystore.transaction():
                 if fresh:
                     self._keystore.insert_ceremony(row, self._seat.now())
                 self._approvals.ask(plan.ceremony_id, kind, plan.digest, asked_by(row.signers), lines)
         self._approvals.require(plan.ceremony_id, plan.digest)
-
-    def _has_approved_keys_of(self, target: str) -> bool:
-        """Whether the admin has already agreed that this custodian gets its seeds of every epoch."""
-        # A restored custodian gets here only after the approval of its restore, which says so.
-        if target == self._seat.me and self._seat.restore_state.mark is not None:
-            return True
-        return self._approvals.has_approved(gets_seeds(self._seat.roster, target))
 
     def _learn_rosters(self, envelopes: Sequence[bytes]) -> None:
         """Store rosters from before the one in force. Each must have the digest that its successor names. Raises

@@ -7,8 +7,8 @@ Invariants:
 - A check returns, or raises one typed error. It sees one view. An action needs the consent of every view.
 - A share is computed, or a seed is given to a peer, only for a permit. Only this package makes permits.
 
-The caller establishes two facts first: that the ledger is read completely and recently (``ledger``), and that the admin
-has approved a ceremony (``ceremonies.steps``).
+A release, an endorsement and a step that gives seeds need a ledger that is read completely and recently. The checks
+here require that, and the package ``ledger`` measures it.
 
 Terms: a *leaf* is an entry of the ledger. A *change* is a signed leaf that sets the value of a *topic*. A *mark* is a
 value that a change sets in another topic, such as the end of a grant. A leaf is *decided* when no fork can undo it.
@@ -18,7 +18,9 @@ In reading order:
 - ``views``: the states that count at one time, and the loop that asks each
 - ``documents``: which version of an operators' document is in force, and which ones restrict beside it
 - ``rosters``: whether this custodian's roster still lets it act
-- ``records``: what the checks know of this custodian's own epochs and ceremonies
+- ``collateral``: whose bundle of the vendors' revocations counts
+- ``records``: what the checks know of this custodian's own epochs, ceremonies and approvals
+- ``replacements``: what one approval of a custodian's replacement covers
 - ``permits``: what the checks give to the module that uses seeds
 - ``owners``: which identity has an owner's name, and what it has inherited
 - ``release``: whether a share leaves

@@ -1,4 +1,4 @@
-"""What the checks know of this custodian's own epochs and ceremonies. The keystore has these records.
+"""What the checks know of this custodian's own epochs, ceremonies and approvals. The keystore has these records.
 
 Invariants:
 
@@ -22,6 +22,7 @@ __all__ = [
     "ACTIVE",
     "DESTROYED",
     "RETIRED",
+    "ApprovalRow",
     "CeremonyRow",
     "Epoch",
     "EpochRow",
@@ -71,6 +72,24 @@ class EpochRow:
     certificate: bytes
     state: str = ACTIVE
     retired_at: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ApprovalRow:
+    """A request for this custodian's admin to approve or reject.
+
+    ``subject`` is the digest (hex) of the plan or statement to approve. ``difference`` describes the changes, one per
+    line. Times are in unix seconds.
+    """
+
+    request_id: str
+    kind: str
+    subject: str
+    asked_by: str
+    difference: tuple[str, ...]
+    requested_at: int
+    decision: str = ""
+    decided_at: int | None = None
 
 
 class Epoch(Protocol):

@@ -200,6 +200,10 @@ class Views:
         """Without the decided state. Use them for questions about the past, whose answers give no right."""
         return Views(tuple(view for view in self.all if view.size == self.all[0].size))
 
+    def entries(self, topic: Topic) -> list[InForce]:
+        """The topic's newest entries: the log's, and those from lost logs. Each of them restricts."""
+        return [each for view in self.latest.all if (each := view.entry(topic)) is not None]
+
     def lost(self, topic: Topic) -> list[InForce]:
         """The topic's entries that only lost logs have."""
         return self.newest.log.kept(topic.tag, self.newest.settled)

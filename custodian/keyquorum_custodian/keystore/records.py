@@ -17,7 +17,15 @@ from keyquorum_core.ceremony.make import Seed
 from keyquorum_core.ceremony.states import MAKING, Kind, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, RETIRED, CeremonyRow, EpochRow, cannot_give
+from keyquorum_custodian.decide.records import (
+    ACTIVE,
+    DESTROYED,
+    RETIRED,
+    ApprovalRow,
+    CeremonyRow,
+    EpochRow,
+    cannot_give,
+)
 from keyquorum_custodian.keystore.database import Vault, blob, number
 
 __all__ = [
@@ -34,24 +42,6 @@ __all__ = [
 ]
 
 _PIECE: Final = 512  # seeds to read at a time, in about 2 ms
-
-
-@dataclass(frozen=True, slots=True)
-class ApprovalRow:
-    """A request for this custodian's admin to approve or reject.
-
-    ``subject`` is the digest (hex) of the plan or statement to approve. ``difference`` describes the changes, one per
-    line. Times are in unix seconds.
-    """
-
-    request_id: str
-    kind: str
-    subject: str
-    asked_by: str
-    difference: tuple[str, ...]
-    requested_at: int
-    decision: str = ""
-    decided_at: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -104,6 +104,10 @@ class Reader:
             self._replaced_at = known, found
         return self._replaced_at[1]
 
+    @staticmethod
+    def require_deciding() -> None:
+        """Raises ``ROSTER`` if the ledger has no changes to make a statement about (``legacy.ledger``)."""
+
     def apply_pending(self) -> None:
         """Call the listeners, unless all have applied what was read. Raises their errors."""
         if not self._told:

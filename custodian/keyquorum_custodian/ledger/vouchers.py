@@ -39,33 +39,34 @@ class Vouchers:
     ``log`` is the name of the log in the keystore. ``me`` is this custodian's id; it always vouches for its own view.
     Times are in unix seconds.
 
-    With ``by_ledger``, nobody has vouched at first, and the decision time moves only with :meth:`advance`, because the
-    ledger says whose vouchers count. Otherwise the voters of ``trust`` decide, and those that are new in the roster
-    count as having vouched at ``now``.
+    Nobody has vouched at first. The decision time moves only with :meth:`advance`, because the ledger says whose
+    vouchers count.
     """
 
-    def __init__(
-        self, trust: LogTrust, store: LedgerStore, log: str, me: str, *, max_age: int, now: int, by_ledger: bool = False
-    ) -> None:
+    def __init__(self, trust: LogTrust, store: LedgerStore, log: str, me: str, *, max_age: int, now: int) -> None:
         self._trust = trust
         self._store = store
         self._log = log
         self._me = me
         self._max_age = max_age
         self._step = max(1, max_age // _PARTS)
-        stored = store.vouchers(log)
-        self._by_ledger = by_ledger
-        # The voucher of a replaced key must not count for its successor.
-        self._rows = {name: _with_keys(trust, name) if by_ledger else name for name in trust.voters if name != me}
-        self._until = {name: stored.get(row, 0 if by_ledger else now) for name, row in self._rows.items()}
-        if not by_ledger and self._until.keys() != stored.keys():
-            store.keep_vouchers(log, self._until)
+        self._until, self._decided_at = self._restore(store.vouchers(log), now)
         self._kept = dict(self._until)
+        self._kept_decision = self._decided_at
         self._sizes: dict[str, int] = {}
         self._heard: dict[str, int] = {}
         self._proposed: dict[str, int] = {}
         self._growth: list[tuple[int, int]] = []
-        self._decided_at = self._kept_decision = stored.get(DECIDED, 0) if by_ledger else self._decide(now)
+
+    def _restore(self, stored: Mapping[str, int], now: int) -> tuple[dict[str, int], int]:
+        """The time of each other voter, and the decision time."""
+        others = (name for name in self._trust.voters if name != self._me)
+        return {name: stored.get(_with_keys(self._trust, name), 0) for name in others}, stored.get(DECIDED, 0)
+
+    def _rows(self) -> dict[str, int]:
+        """What :meth:`_restore` reads."""
+        rows = {_with_keys(self._trust, name): until for name, until in self._until.items()}
+        return rows | {DECIDED: self._decided_at}
 
     @property
     def sizes(self) -> Mapping[str, int]:
@@ -118,8 +119,7 @@ class Vouchers:
             self._keep()
 
     def _keep(self) -> None:
-        rows = {self._rows[name]: until for name, until in self._until.items()}
-        self._store.keep_vouchers(self._log, rows | ({DECIDED: self._decided_at} if self._by_ledger else {}))
+        self._store.keep_vouchers(self._log, self._rows())
         self._kept, self._kept_decision = dict(self._until), self._decided_at
 
     def grew(self, size: int, now: int) -> None:
@@ -135,13 +135,14 @@ class Vouchers:
         for name in self._until.keys() & cosigned.keys():
             self._heard[name] = max(self._heard.get(name, 0), min(cosigned[name], complete))
             self._until[name] = max(self._until[name], self._heard[name])
-            # A custodian whose disk was reset since then may have cosigned another history too.
-            if not self._by_ledger or now - cosigned[name] <= self._max_age:
+            if self._counts_for_size(now - cosigned[name]):
                 self._sizes[name] = max(self._sizes.get(name, 0), size)
         if any(self._until[name] - self._kept[name] >= self._step for name in self._until):
             self._keep()
-        if not self._by_ledger and now - self._decided_at >= self._step:
-            self._decided_at = self._decide(now)
+
+    def _counts_for_size(self, age: int) -> bool:
+        # A custodian whose disk was reset since then may have cosigned another history too.
+        return age <= self._max_age
 
     def _went_on(self, size: int) -> int:
         """When the tree first had more than ``size`` leaves; 0 if this is not known any more."""
@@ -150,6 +151,10 @@ class Vouchers:
 
     def _decide(self, now: int) -> int:
         return self._trust.decided_at({**self._until, self._me: now})
+
+    def _waits_for_roster(self, now: int) -> bool:
+        """Whether the installed roster's voters have vouched recently, although the decision time is old."""
+        return now - self._decide(now) <= self._max_age
 
     def require(self, now: int) -> None:
         """Raises :class:`RefusedError` (``LEDGER_UNWITNESSED``) unless enough vouched in the last ``max_age``
@@ -170,7 +175,7 @@ class Vouchers:
                 actual=f"none from {', '.join(self.behind()) or 'the others'}",
                 next_step="Start the missing custodians or witnesses again.",
             )
-        if self._by_ledger and age > 0 and now - self._decide(now) <= self._max_age:
+        if age > 0 and self._waits_for_roster(now):
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 "the ledger has a roster that is not decided, or that this custodian has not installed",
@@ -189,5 +194,6 @@ class Vouchers:
 
 
 def _with_keys(trust: LogTrust, name: str) -> str:
+    """The name of a voter's row. The voucher of a replaced key must not count for its successor."""
     keys = trust.witnesses.get(name) or trust.independent[name]
     return f"{name} {hashlib.sha256(b''.join(key.public for key in keys)).hexdigest()}"

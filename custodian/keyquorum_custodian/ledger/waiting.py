@@ -17,6 +17,7 @@ from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.policy.seat import SteadyTime
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.reader import Reader
@@ -36,12 +37,19 @@ class WaitingPeriods:
     """Used from one thread. A period lasts ``seconds``. ``require_roster`` raises if the roster has ended."""
 
     def __init__(
-        self, keystore: Keystore, reader: Reader, time: SteadyTime, seconds: int, require_roster: Callable[[], None]
+        self,
+        keystore: Keystore,
+        reader: Reader,
+        sources: Sources,
+        time: SteadyTime,
+        seconds: int,
+        require_roster: Callable[[], None],
     ) -> None:
         self._require_roster = require_roster
         self._keystore = keystore
         self._reader = reader
         self._changes = reader.changes
+        self._sources = sources
         self._time = time
         self._seconds = seconds
         self._seen = 0
@@ -206,7 +214,7 @@ class WaitingPeriods:
     def _waits(self, digest: str) -> bool:
         """A period that has ended only in a lost log is counted again. One that was cancelled there is not."""
         topic = waiting.topic(digest)
-        if any(topic.read(each).is_cancelled for each in self._changes.restricting(topic)):
+        if any(topic.read(each).is_cancelled for each in self._sources.views().entries(topic)):
             return False
         return waiting.waiting(digest, self._changes) is not None
 

@@ -111,7 +111,6 @@ class Witness:
     - ``clock``: returns unix seconds.
     - ``max_age``: seconds for which a quorum's cosignatures vouch for the log.
     - ``max_decision_age``: the same for a deciding set (:mod:`keyquorum_custodian.ledger.vouchers`).
-    - ``by_ledger``: whether the ledger says whose vouchers count.
     - ``on_alarm``: called with each new alarm after it is on the disk.
     - ``may_cosign``: raises an error while this custodian must not cosign. Checkpoints are still accepted then.
 
@@ -127,7 +126,7 @@ class Witness:
         *,
         max_age: int,
         max_decision_age: int = DECISION_AGE,
-        by_ledger: bool = False,
+        vouchers: type[Vouchers] = Vouchers,
         on_alarm: Callable[[Alarm], None] = lambda alarm: None,
         may_cosign: Callable[[], None] = lambda: None,
     ) -> None:
@@ -149,19 +148,19 @@ class Witness:
         self._opened: tuple[bytes, SignedCheckpoint] | None = None
         self._published = 0, b""
         self._witnessed_at = 0
-        self._vouchers = self._open_vouchers(max_decision_age, by_ledger)
+        self._vouchers = self._open_vouchers(vouchers, max_decision_age)
         self.follower: Follower | None = None
         self.on_vouched: list[Callable[[int, int], None]] = []
         """Functions to call for each tree that a quorum cosigned, with its size and the time of the cosignatures in
         unix seconds."""
 
-    def _open_vouchers(self, max_age: int, by_ledger: bool) -> Vouchers | None:
+    def _open_vouchers(self, kind: type[Vouchers], max_age: int) -> Vouchers | None:
         if self._trust is None:
             return None
         keys = self._cosigner.keys
         me = next((name for name, theirs in self._trust.witnesses.items() if tuple(theirs) == keys), "")
         now = int(self._clock())
-        return Vouchers(self._trust, self._store, self._name, me, max_age=max_age, now=now, by_ledger=by_ledger)
+        return kind(self._trust, self._store, self._name, me, max_age=max_age, now=now)
 
     def _restore(self) -> StoredCheckpoint:
         row = self._store.newest(self._name) if self._trust is not None else None

@@ -7,25 +7,26 @@ consents of all custodians erase one.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar
 
-from keyquorum_core.ceremony.destroy import (
-    CONSENT_TYPE,
-    Consent,
-    check_consents,
-)
+from keyquorum_core.ceremony.destroy import CONSENT_TYPE, Consent, check_consents
 from keyquorum_core.ceremony.make import EpochCertificate, refused
-from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, open_plan
+from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_custodian.ceremonies.consents import OpenConsents
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.decide.records import EpochRow
 
-__all__ = ["OlderSeat"]
+__all__ = ["OlderConsents", "OlderSeat"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OlderSeat(CeremonySeat):
-    BY_LEDGER: ClassVar[bool] = False
+    def open_plan(self, envelope: bytes) -> OrderedPlan:
+        return open_plan(envelope, self.roster.operator_identities(), self.roster.operator_threshold)
+
+    def is_bound(self, kind: Kind) -> bool:
+        return False
 
     def check_terms(self, plan: CeremonyPlan) -> None:
         # Nodes of release 0.2 could not read the certificate.
@@ -59,3 +60,9 @@ class OlderSeat(CeremonySeat):
                 raise refused(f"there are two consents of {consent.custodian}", [consent.custodian])
             stated[consent.custodian] = consent
         check_consents(plan, [custodian.id for custodian in self.roster.custodians], stated)
+
+
+class OlderConsents(OpenConsents):
+    def warnings(self) -> list[str]:
+        """A consent is no change, and ends with its plan."""
+        return []

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.epochs import key_topic
-from keyquorum_core.changes.state import meaning
+from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import write_members
@@ -17,11 +17,11 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED, KIND, MAX_LISTED, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.decide.records import Held
+from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
 
 __all__ = ["OlderEpochs"]
 
@@ -29,33 +29,42 @@ __all__ = ["OlderEpochs"]
 class OlderEpochs:
     """Used from the keystore's thread."""
 
-    def __init__(self, keystore: Keystore, epochs: Epochs, changes: Changes) -> None:
+    def __init__(self, keystore: Keystore, epochs: Epochs, sources: Sources) -> None:
         self._keystore = keystore
         self._epochs = epochs
-        self._changes = changes
+        self._sources = sources
         self._signed: dict[str, list[bytes]] = {}
         """The offer for each roster's digest."""
 
     def offers(self, me: str, identity: Identity, clock: Callable[[], float]) -> list[bytes]:
         """The signed list, while the ledger needs it."""
-        changes, roster = self._changes, self._changes.roster
+        log = self._sources.log
+        roster = log.roster
         if roster is None or not self._is_due():
             return []
-        if meaning(Topic(KIND, me), changes) == roster.digest:  # a kept list can be void in the new log
+        if (
+            self._sources.views().newest.value(Topic(KIND, me)) == roster.digest
+        ):  # a kept list can be void in the new log
             return []
         if roster.digest not in self._signed:
             entries, now, offer = self._entries(), int(clock()), []
             # A part of the list could lack a key's newest epoch.
             if len(entries) <= MAX_LISTED:
                 body = write_members(OldEpochs(me, roster.digest, entries))
-                change = Bulletin(roster.cluster, KIND, 1, now, now + 1, body, cluster_id=changes.cluster_id)
+                change = Bulletin(roster.cluster, KIND, 1, now, now + 1, body, cluster_id=log.cluster_id)
                 offer.append(sign_bulletin(change, [identity]))
             self._signed = {roster.digest: offer}
         return self._signed[roster.digest]
 
     def _is_due(self) -> bool:
         """Custodians that came later would have a say in a second import, so a kept one counts too."""
-        return self._changes.has(UPGRADED) and not self._changes.has(IMPORTED)
+        return bool(self._newest(UPGRADED)) and not self._newest(IMPORTED)
+
+    def _newest(self, topic: Topic) -> list[InForce]:
+        return self._sources.views().entries(topic)
+
+    def _decided(self, topic: Topic) -> InForce | None:
+        return self._sources.views().newest.decided(topic)
 
     def _entries(self) -> tuple[str, ...]:
         held, entries = {(each.key_id, each.epoch): each.certificate_digest for each in self._epochs.all()}, []
@@ -75,18 +84,17 @@ class OlderEpochs:
     def _is_entered(self, key_id: str, epoch: int, *, decided: bool = False) -> bool:
         """Whether only a certificate in the ledger counts for this number."""
         topic = key_topic(key_id)
-        entered = [self._changes.decided(topic)] if decided else self._changes.restricting(topic)
+        entered = [self._decided(topic)] if decided else self._newest(topic)
         return any(each is not None and epoch >= topic.read(each).first for each in entered)
 
     def require_confirmed(self, epoch: Held) -> None:
         """Raises ``NO_QUORUM`` for an epoch from before the ledger's say, unless it was imported as the newest."""
-        changes = self._changes
-        if not changes.cluster_id or self._is_entered(epoch.key_id, epoch.epoch, decided=True):
+        if not self._sources.log.cluster_id or self._is_entered(epoch.key_id, epoch.epoch, decided=True):
             return
         topic = old_key(epoch.key_id)
-        imported = set(map(topic.read, changes.restricting(topic)))
+        imported = set(map(topic.read, self._newest(topic)))
         # This custodian may have missed a rotation, which a corrupt one then denies. In a fork, replaced keys can too.
-        if imported != {(epoch.epoch, epoch.certificate_digest)} or not changes.decided(topic):
+        if imported != {(epoch.epoch, epoch.certificate_digest)} or not self._decided(topic):
             raise UnavailableError(
                 Reason.NO_QUORUM,
                 f"epoch {epoch.epoch} of key {epoch.key_id} is not confirmed as its newest",
@@ -96,12 +104,12 @@ class OlderEpochs:
     def stated(self, name: str) -> str | None:
         """What a statement has in ``keys`` for a key or for ``KEY/EPOCH``. None leaves it out."""
         key_id, _, epoch = name.partition("/")
-        entered = self._changes.has(key_topic(key_id))
+        entered = self._newest(key_topic(key_id))
         if entered and (not epoch or self._is_entered(key_id, int(epoch))):
             return None
-        has_mark = self._changes.has(old_epoch(name))
+        has_mark = self._newest(old_epoch(name))
         # In a fork or a lost log, replaced keys and corrupt custodians can import an invented certificate.
-        if has_mark and (imported := self._changes.decided(old_epoch(name))):
+        if has_mark and (imported := self._decided(old_epoch(name))):
             return f"{epoch}/{old_epoch(name).read(imported).certificate}"
         newest = self._keystore.newest_epoch(key_id)
         row = self._keystore.epoch(key_id, int(epoch)) if epoch else newest
@@ -115,8 +123,8 @@ class OlderEpochs:
         if epoch and newest is not None and int(epoch) > newest.epoch and not entered:
             return None
         # Or an invented key, or epoch, that no custodian had at the import.
-        if epoch and self._changes.roster is not None and not self._is_due():
-            listed = self._changes.restricting(old_key(key_id))
+        if epoch and self._sources.log.roster is not None and not self._is_due():
+            listed = self._newest(old_key(key_id))
             if not listed or any(int(epoch) > old_key(key_id).read(each).epoch for each in listed):
                 return None
         return ""
@@ -129,4 +137,4 @@ class OlderEpochs:
         if (row := self._keystore.epoch(key_id, int(epoch))) is not None and row.state != DESTROYED:
             return True
         # Before the upgrade, a coordinator could keep an erasure from all honest custodians but this one.
-        return any(old_epoch(name).read(each).is_held for each in self._changes.restricting(old_epoch(name)))
+        return any(old_epoch(name).read(each).is_held for each in self._newest(old_epoch(name)))

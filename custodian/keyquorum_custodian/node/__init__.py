@@ -1,13 +1,12 @@
 """Builds a complete custodian from its folder, without a network. The server and the tests use it.
 
 - ``folder``: checks that the roster, the keystore and the certificate fit together
-- ``assembly``: opens the parts, and connects them
-- ``parts``: the result, and the warnings for its admin
+- ``parts``: opens the parts, and connects them
+- ``running``: the open custodian, and the warnings for its admin
 """
 
-from keyquorum_custodian.node.assembly import assemble, open_node
 from keyquorum_custodian.node.folder import load_roster
-from keyquorum_custodian.node.parts import Node
+from keyquorum_custodian.node.running import Node, assemble, open_node
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS
 
 __all__ = ["BULLETIN_KINDS", "Node", "assemble", "load_roster", "open_node"]

@@ -21,9 +21,9 @@ from keyquorum_core.operators.succession import open_successor
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.rivals import require_no_decided_rival
+from keyquorum_custodian.legacy.protocol import Protocol, protocol_of
 from keyquorum_custodian.renewal import prefix_for, take_over
 from keyquorum_custodian.tls_files import load_tls
-from keyquorum_custodian.transitions.rosters import keep_handover
 from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.tls.tls_files import TlsFiles
@@ -33,9 +33,10 @@ __all__ = ["Checked", "check_folder", "load_roster"]
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """The roster in use, and this custodian's keys in it."""
+    """The roster in use, its protocol, and this custodian's keys in it."""
 
     roster: Roster
+    protocol: Protocol
     identity: Identity
     recipient: RecipientKey = field(repr=False)
     cosigner: Cosigner = field(repr=False)
@@ -76,10 +77,11 @@ def check_folder(config: CustodianConfig, store: Keystore, now: int) -> Checked:
     tls_identity.current()  # raises unless the roster names the certificate
     _accept_roster(config, roster, envelope, store)
     store.keep_roster_envelope(envelope)
-    if prefix and roster.cluster_id:
-        keep_handover(store, roster, store.identity(), identity, now)
+    protocol = protocol_of(roster)
+    if prefix:
+        protocol.keep_handover(store, roster, store.identity(), identity, now)
     take_over(config, store, entry)
-    return Checked(roster, identity, recipient, cosigner, tls_identity)
+    return Checked(roster, protocol, identity, recipient, cosigner, tls_identity)
 
 
 def _accept_roster(config: CustodianConfig, roster: Roster, envelope: bytes, store: Keystore) -> None:

@@ -1,251 +1,383 @@
-"""The parts of a custodian that is ready to serve."""
+"""Connects the parts of a custodian. The ledger calls its listeners in the order in which they are added here."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from functools import cache, partial
 
-from keyquorum_core.attestation.reference import REFERENCE_VALUES
-from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.operators.roster import Roster
-from keyquorum_custodian.backup.records import backup_warnings
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.ceremony.states import PLAN_SKEW
+from keyquorum_core.changes import transfers
+from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.collateral.bundle import Signers
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.joining.documents import ADMITTED
+from keyquorum_core.ledger.cosignatures import Cosigner
+from keyquorum_core.ledger.log_keys import log_name
+from keyquorum_core.policy.facts import QuorumFacts, Seat
+from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_core.workloads import ISSUERS
 from keyquorum_custodian.backup.rejoin import Restoration
 from keyquorum_custodian.canary import Canary
-from keyquorum_custodian.ceremonies.consents import OpenConsents
+from keyquorum_custodian.ceremonies.following import Following
 from keyquorum_custodian.ceremonies.steps import Ceremonies
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.members import require_member, require_not_removed
+from keyquorum_custodian.decide.owners.team_members import TeamMembers
 from keyquorum_custodian.decide.owners.vouching import Vouching
-from keyquorum_custodian.decide.views import Sources
+from keyquorum_custodian.decide.release.checks import Checks
+from keyquorum_custodian.decide.release.data_sets import DataSets
+from keyquorum_custodian.decide.release.delegates import Delegates
+from keyquorum_custodian.decide.release.own import Own
+from keyquorum_custodian.decide.release.policy import policy_kinds
+from keyquorum_custodian.decide.release.quota import Quota
+from keyquorum_custodian.decide.release.rights import Rights
+from keyquorum_custodian.decide.views import Sources, View
 from keyquorum_custodian.keys.certificates import Certificates
-from keyquorum_custodian.keys.epochs import Epochs
-from keyquorum_custodian.keystore.records import DESTROYED
+from keyquorum_custodian.keys.data_epochs import DataEpochs
+from keyquorum_custodian.keys.epochs import open_epochs
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.keystore.token_cleanup import leftover_warnings
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.store import Alarm, LedgerStore
 from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
+from keyquorum_custodian.legacy.upgrade import served_before
+from keyquorum_custodian.node.folder import check_folder
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.gate import Gate
+from keyquorum_custodian.release.job_starts import JobStarts
 from keyquorum_custodian.release.leases import Leases
-from keyquorum_custodian.release.policy import CustodianPolicy
-from keyquorum_custodian.release.quarantine import Quarantine
+from keyquorum_custodian.release.policy import POLICY_KINDS, CustodianPolicy, KeptTime
+from keyquorum_custodian.release.quarantine import Quarantine, QuarantineEntry
 from keyquorum_custodian.release.revocations import Withdrawn
+from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_custodian.release.windows import Windows
-from keyquorum_custodian.renewal import prepared
-from keyquorum_custodian.tls_files import make_offer, tls_warnings
+from keyquorum_custodian.transitions.confirmations import Confirmations
 from keyquorum_custodian.transitions.decisions import Decisions
 from keyquorum_custodian.transitions.rosters import Rosters
-from keyquorum_custodian.trust.added_owners import AddedOwners
+from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.awaited_owners import AwaitedOwners
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
-from keyquorum_custodian.trust.data_notices import DataNotices
+from keyquorum_custodian.trust.data_notices import needing, release_in_words
+from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
-from keyquorum_custodian.trust.owners import Owners
-from keyquorum_runtime.timestamps import duration, moment
-from keyquorum_runtime.tls.tls_files import TlsFiles
+from keyquorum_custodian.trust.owners import Owners, load_operators
+from keyquorum_runtime.joining.memory import JoiningStore
+from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Node"]
-
-_SOON = 14 * 86400
+__all__ = ["Parts"]
 
 
-@dataclass(slots=True)
-class Node:
-    """A custodian ready to serve. ``releases`` and ``refusals`` count since ``started_at`` (unix seconds)."""
+class Parts:
+    """Each step uses only the parts of the steps before it. ``started_at`` is in unix seconds."""
 
-    config: CustodianConfig
-    keystore: Keystore
-    roster: Roster
-    roster_digest: str
-    bulletins: Bulletins
-    ledger_documents: LedgerDocuments
-    collateral: KeptCollateral
-    policy: CustodianPolicy
-    windows: Windows
-    epochs: Epochs
-    older_epochs: OlderEpochs
-    witness: Witness
-    reader: Reader
-    changes: Changes
-    rosters: Rosters
-    decisions: Decisions | None
-    quarantine: Quarantine
-    leases: Leases
-    withdrawn: Withdrawn
-    gate: Gate
-    sources: Sources
-    appraisals: Appraisals
-    revoked_grants: RevokedGrants
-    vouching: Vouching
-    owners: Owners
-    awaited_owners: AwaitedOwners
-    added_owners: AddedOwners
-    control: Control
-    waiting: WaitingPeriods
-    data_notices: DataNotices
-    ceremonies: Ceremonies
-    consents: OpenConsents
-    restore_state: RestoreState
-    restoration: Restoration
-    operator_recovery: OperatorRecovery
-    canary: Canary
-    certificates: Certificates
-    identity: Identity
-    recipient: RecipientKey = field(repr=False)
-    tls_identity: TlsFiles
-    clock: Callable[[], float]
-    started_at: int
-    releases: int = 0
-    refusals: int = 0
-    _offer: bytes = b""
+    def __init__(self, config: CustodianConfig, store: Keystore, clock: Callable[[], float]) -> None:
+        self.config = config
+        self.keystore = store
+        self.clock = clock
+        self.started_at = int(clock())
+        own = check_folder(config, store, self.started_at)
+        self.roster = own.roster
+        self.roster_digest = own.roster.digest
+        self.protocol = own.protocol
+        self.identity = own.identity
+        self.recipient = own.recipient
+        self.tls_identity = own.tls_identity
+        self._open_documents()
+        self._open_keys()
+        self._open_ledger(own.cosigner)
+        self._open_views()
+        self._open_workers()
+        self._open_owners()
+        self._open_gate()
+        self._open_waiting_periods()
+        self._open_legacy()
+        self._open_ceremonies()
+        self._open_notices()
+        self._open_followers()
 
-    @property
-    def offer(self) -> bytes:
-        """The card with a new TLS certificate for the next roster. Empty if the present certificate does not end soon.
-        Also empty while all keys are being replaced, because their files have then replaced those of the offer."""
-        return self._offer if self._offer and prepared(self.config, self.keystore) is None else b""
+    def _open_documents(self) -> None:
+        config = self.config
+        self.policy_seat = Seat("custodian", config.id, config.jurisdiction)
+        self.steady = KeptTime(self.clock, self.keystore)
+        self.bulletins = self._open_bulletins()
 
-    def prepare_offer(self) -> None:
-        """Make the :attr:`offer` when it is due. Raises ``STORAGE``."""
-        if not self._offer and prepared(self.config, self.keystore) is None:
-            entry = self.roster.custodian(self.config.id)
-            self._offer = make_offer(self.config, entry, self.keystore.identity(), int(self.clock()))
+    def _open_bulletins(self) -> Bulletins:
+        """The signed documents that this custodian accepts.
 
-    @property
-    def trusts_development(self) -> bool:
-        """Whether the accepted reference values name a development root, even if they have expired."""
-        accepted = self.bulletins.accepted(REFERENCE_VALUES)
-        return accepted is not None and accepted.value.trusts_development
+        Bulletins and revocations need as many operators' signatures as the roster asks for, or ``bulletin_threshold``
+        if that is more. This custodian's policies and lists need the signatures of its ``policy_signers``.
+        """
+        config = self.config
+        roster = self.roster
+        signers = load_operators(config.path(config.policy_signers), "the file of policy signers")
 
-    def warnings(self) -> list[str]:
-        """Conditions that the admin should correct, one sentence or more for each."""
-        return _warnings_of(self)
+        def in_ledger(kind: str) -> str:
+            if roster.log_key is None:
+                return ""
+            newest = Changes(self.keystore, log_name(roster.log_key), roster.cluster_id).newest(Topic(kind))
+            return "" if newest is None else newest.digest
 
-    @property
-    def current_until(self) -> int:
-        """Releases stop after this moment, unless the decision time advances."""
-        return self.witness.decided_at + self.config.max_decision_age
-
-    def ledger_warnings(self) -> list[str]:
-        """Warnings about waiting changes, erasures, rosters, new ledgers and an older disk. Operators see them."""
-        found = self.waiting.warnings() + self.consents.warnings() + self.witness.warnings()
-        found += self.restoration.warnings()
-        found += self.reader.rivals.warnings() or self.rosters.warnings(self.current_until)
-        return found + (self.decisions.warnings() if self.decisions else [])
-
-    def flush(self) -> None:
-        """Write the data that need not be on the disk before an answer. Raises ``STORAGE``."""
-        self.appraisals.flush(int(self.clock()))
-        self.policy.flush()
-
-    def close(self) -> None:
-        """Wipe the seeds in memory and close the keystore."""
-        self.epochs.wipe()
-        self.keystore.close()
-
-
-def _warnings_of(node: Node) -> list[str]:
-    out = _of_reference_values(node) + _of_restore(node) + _of_keystore(node) + _of_witness(node)
-    out += node.ledger_warnings() + node.policy.warnings()
-    if node.quarantine.in_force:
-        out.append(
-            f"{node.quarantine.in_force} QUARANTINED: workers whose later attestation failed; see"
-            " `keyquorum-custodian quarantine list`."
+        return self.protocol.bulletins(
+            config.path(config.bulletins),
+            (*BULLETIN_KINDS, REVOCATIONS, ADMITTED, ISSUERS, *policy_kinds(self.policy_seat)),
+            cluster=config.cluster,
+            cluster_id=roster.cluster_id,
+            in_ledger=in_ledger,
+            operators=roster.operator_identities(),
+            threshold=max(roster.operator_threshold, config.bulletin_threshold),
+            keystore=self.keystore,
+            clock=self.steady.now,
+            own_signers=dict.fromkeys(POLICY_KINDS, signers),
         )
-    node.owners.all()
-    out += [f"owner file {name} is skipped: {problem}" for name, problem in sorted(node.owners.broken.items())]
-    out += node.awaited_owners.warnings() + node.added_owners.look()
-    if (renewal := prepared(node.config, node.keystore)) is not None:
-        fingerprint = renewal.card.custodian.identity.fingerprint
-        out.append(
-            f"NEW KEYS ARE READY: this custodian uses them as soon as the roster names them; fingerprint {fingerprint}"
-        )
-    if node.roster.log_key is None:
-        out.append("the roster names no ledger, so this custodian releases nothing")
-    if (problem := node.keystore.problem) is not None:
-        out.append(f"KEYS CANNOT BE RELEASED: {problem}")
-    out += tls_warnings(node.config, node.roster, node.tls_identity, int(node.clock()))
-    out += [
-        f"no {kind.name} accepted yet, so no worker gets a share; see docs/guides/custodian/acceptance.md"
-        for kind in BULLETIN_KINDS
-        if not node.bulletins.digest(kind.name)
-    ]
-    out += node.collateral.signer_warnings(node.changes)
-    if clock_problem := node.policy.clock_problem():  # by the saved time, valid documents look expired
-        return [clock_problem, *out, *node.ledger_documents.warnings()]
-    return out + node.bulletins.warnings() + node.ledger_documents.warnings() + node.collateral.warnings()
 
-
-def _of_reference_values(node: Node) -> list[str]:
-    out: list[str] = []
-    if node.trusts_development:
-        out.append(
-            "DEVELOPMENT HARDWARE IS TRUSTED: the reference values name a development root, so this custodian"
-            " can accept evidence that software made. Never do this in production."
+    def _open_keys(self) -> None:
+        self.certificates = Certificates(self.keystore)
+        self.restore_state = RestoreState(self.keystore)
+        self.epochs = open_epochs(
+            self.keystore, self.config.id, self.certificates, self.restore_state.withheld, self.started_at
         )
-    if (reference := node.bulletins.accepted(REFERENCE_VALUES)) is not None:
-        out += reference.value.warnings()
-        out += [
-            f"the grace period of {what} ends on {moment(until)}; workers that still need it then get no keys"
-            for what, until in reference.value.grace_periods
-            if 0 <= until - node.clock() < _SOON
+        self.windows = Windows(self.config.cluster, self.config.id, self.identity, self.clock)
+        self.canary = Canary()
+
+    def _open_ledger(self, cosigner: Cosigner) -> None:
+        roster = self.roster
+        self.witness = Witness(
+            roster.log_trust(),
+            cosigner,
+            LedgerStore(self.keystore),
+            self.clock,
+            max_age=self.config.max_cosignature_age,
+            max_decision_age=self.config.max_decision_age,
+            vouchers=self.protocol.vouchers,
+            on_alarm=_say,
+            may_cosign=self.restore_state.require_proved,
+        )
+        self.reader = self.protocol.reader(self.keystore, self.witness, roster.cluster_id, self.clock)
+        self.changes = self.reader.changes
+        self.changes.installed = roster
+        self.approvals = Approvals(self.keystore, (), self.clock)
+        self.decisions: Decisions | None = None
+        new_log = self.protocol.new_log(self.keystore, self.changes, self.approvals, self.clock)
+        if self.protocol.decisions is not None and self.witness.vouchers is not None:
+            self.reader.transitions = self.decisions = self.protocol.decisions(
+                self.config.id,
+                roster,
+                keystore=self.keystore,
+                changes=self.changes,
+                vouchers=self.witness.vouchers,
+                new_log=new_log,
+                restore_state=self.restore_state,
+                approvals=self.approvals,
+                clock=self.clock,
+            )
+            self.changes.offers.append(Confirmations(roster, self.changes, self.identity, self.clock).offers)
+
+    def _open_views(self) -> None:
+        self.sources = Sources(self.changes, self.bulletins, self.roster)
+        quorum = QuorumFacts.of(self.roster.quorum_of())
+        self.policy = CustodianPolicy(self.policy_seat, quorum, self.sources, self.bulletins, self.steady)
+
+    def _open_workers(self) -> None:
+        config = self.config
+        store = self.keystore
+        signers = Signers.of(self.roster, config.bulletin_threshold)
+        self.collateral = KeptCollateral(config.collateral, signers, self.bulletins, self.clock)
+        self.appraisals = Appraisals(
+            self.sources,
+            config.id,
+            self.windows,
+            store,
+            Tpms(store),
+            config.attestation_services,
+            self.collateral,
+            partial(self.bulletins.digest, "policy"),
+        )
+        self.quarantine = Quarantine(store, _say_quarantined)
+        self.leases = Leases(store, self.appraisals, self.quarantine)
+        has_served = served_before(store, self.roster, config.id)
+        self.older_list = OlderList(self.changes, self.bulletins, store, self.restore_state, served_before=has_served)
+        self.withdrawn = Withdrawn(self.sources, self.bulletins, self.leases, store, self.older_list.require_known)
+
+    def _open_owners(self) -> None:
+        self.requests = RequestIdentities(self.config.directory)
+        self.owners = self._owners(require_member)
+        self.awaited_owners = AwaitedOwners(self.bulletins, self.owners, JoiningStore(self.config.directory))
+        self.changes.held_back.append(self.awaited_owners.held_back)
+        self.control = Control(self.owners, self.sources)
+        latest_date = partial(_latest_date, self.keystore, self.clock)
+        self.added_owners = self.protocol.added_owners(
+            self.config, self.owners, self.control, self.changes, latest_date
+        )
+        self.added_owners.look()
+
+    def _owners(self, require: Callable[[View, str, str], None]) -> Owners:
+        views = partial(self.sources.views, ADMITTED)
+
+        def listed(name: str, request: str) -> None:
+            views().require(lambda view: require(view, name, request))
+
+        def not_removed(name: str, identity: PublicIdentity) -> None:
+            views().require(lambda view: require_not_removed(view, name, identity, self.requests))
+
+        return Owners(self.config.path(self.config.owners), listed, not_removed)
+
+    def _open_gate(self) -> None:
+        me = self.config.id
+        store = self.keystore
+        self.older_epochs = OlderEpochs(store, self.epochs, self.sources)
+        own = Own(
+            id=me,
+            epochs=self.epochs,
+            restored=self.restore_state,
+            witness=self.witness,
+            withdrawn=self.withdrawn,
+            requests=self.requests,
+            added=self.added_owners,
+            quota=Quota(self.config.releases_per_owner_per_hour, store.releases_since(self.started_at - 3600)),
+            has_answered=store.has_release,
+            require_current=self.reader.require_current,
+            require_confirmed=self.older_epochs.require_confirmed,
+        )
+        self.revoked_grants = RevokedGrants(store, self.control, int(self.clock()))
+        rights = Rights(self.control, self.revoked_grants)
+        data_epochs = DataEpochs(me, self.epochs, self.restore_state, self.changes, self.sources)
+        checks = Checks(
+            own=own,
+            control=self.control,
+            delegates=Delegates(me, self.control, cache(store.recipient)),
+            starts=JobStarts(store, self.epochs, self.witness, self.changes),
+            leases=self.leases,
+            policy=self.policy,
+            rights=rights,
+            data_sets=DataSets(self.control, data_epochs, rights),
+            runs=self.reader.runs,
+            drill=self.canary.at_gate,
+            slots=self.protocol.check_slots,
+        )
+        self.gate = Gate(
+            checks,
+            data_epochs=data_epochs,
+            canary=self.canary,
+            leases=self.leases,
+            windows=self.windows,
+            witness=self.witness,
+            reader=self.reader,
+            keystore=store,
+            clock=self.clock,
+        )
+
+    def _open_waiting_periods(self) -> None:
+        self.waiting = waiting = WaitingPeriods(
+            self.keystore, self.reader, self.sources, self.steady, self.config.waiting_period, self.gate.require_roster
+        )
+        self.vouching = Vouching(self.control, self.requests, self.withdrawn.current)
+        waiting.to_begin[transfers.KIND] = self.vouching.check_begin
+        waiting.to_continue[transfers.KIND] = self.vouching.check_continue
+        waiting.to_end[transfers.KIND] = self.vouching.check_end
+        waiting.words[transfers.KIND] = self.vouching.words
+        waiting.words[Notice.KIND] = release_in_words
+
+    def _open_legacy(self) -> None:
+        me = self.config.id
+        identity = self.identity
+        grants = self.revoked_grants
+        self.revoking = self.protocol.revoking(grants, self.withdrawn, self.gate.checks)
+        self.changes.offers += [
+            lambda: grants.offers(self.changes, me, identity, int(self.clock()), self.older_list.covered),
+            lambda: self.older_epochs.offers(me, identity, self.clock),
         ]
-    return out
 
-
-def _of_restore(node: Node) -> list[str]:
-    out: list[str] = []
-    if node.restore_state.restored:
-        out.append(
-            "RESTORED FROM A BACKUP: this custodian releases and cosigns nothing until you approve the restore and"
-            " the other custodians testify; see docs/guides/custodian/restore.md."
-            f" Now: {node.restoration.waits_for}"
+    def _open_ceremonies(self) -> None:
+        self.seat = self.protocol.seat(
+            me=self.config.id,
+            identity=self.identity,
+            roster=self.roster,
+            roster_digest=self.roster.digest,
+            quorum=self.roster.quorum_of(),
+            sources=self.sources,
+            changes=self.changes,
+            keystore=self.keystore,
+            epochs=self.epochs,
+            certificates=self.certificates,
+            clock=self.clock,
+            canary=self.canary,
+            restore_state=self.restore_state,
+            needing=partial(needing, self.keystore),
+            require_current=self.reader.require_current,
+            require_roster=self.gate.require_roster,
+            require_policy=self.gate.checks.require_policy,
         )
-    if node.restore_state.unheard:
-        out.append(
-            f"RETURNED WITHOUT THE TESTIMONY OF {', '.join(node.restore_state.unheard)}: this custodian does not"
-            " know yet what only they can report. It asks them as soon as they are back."
+        self.ceremonies = Ceremonies(self.seat, self.policy, self.config.auto_approve)
+        self.consents = self.protocol.consents(self.seat)
+        self.changes.offers.append(self.consents.offers)
+
+    def _open_notices(self) -> None:
+        of_signers = Control(self._owners(self.protocol.require_notifier), self.sources)
+        self.data_notices = self.protocol.notices(
+            self.keystore,
+            of_signers,
+            self.withdrawn,
+            members=TeamMembers(of_signers, self.requests, self.withdrawn.require_signer),
+            cluster=self.config.cluster,
+            me=self.config.id,
+            identity=self.identity,
+            clock=self.clock,
         )
-    out += node.operator_recovery.warnings()
-    out += [
-        f"{key_id} epoch {epoch} is WITHHELD: it was destroyed after the backup, according to {', '.join(names)}"
-        for (key_id, epoch), names in sorted(node.restore_state.withheld.items())
-        if (row := node.keystore.epoch(key_id, epoch)) is not None and row.state != DESTROYED
-    ]
-    return out
+        self.waiting.signer[Notice.KIND] = self.data_notices.known_signer
+        self.changes.listeners.append(Following(self.seat, self.data_notices.keep_entered, self.reader.trusts_log))
 
-
-def _of_keystore(node: Node) -> list[str]:
-    out: list[str] = []
-    out += backup_warnings(node.keystore, node.epochs.canaries())
-    if node.keystore.token_seeds is not None:
-        out += node.keystore.token_seeds.warnings()
-    out += leftover_warnings(node.keystore)
-    return out
-
-
-def _of_witness(node: Node) -> list[str]:
-    out: list[str] = []
-    out += [
-        f"LEDGER ALARM {alarm.number}: proof of a {alarm.kind}. This custodian releases nothing until an operator"
-        " clears the alarm; see `keyquorum-custodian ledger alarms`."
-        for alarm in node.witness.open_alarms
-    ]
-    now, half = int(node.clock()), node.config.max_decision_age // 2
-    if node.witness.log and now - node.witness.decided_at > half and node.changes.needed_roster() is None:
-        late = sorted(name for name, until in node.witness.vouched_until.items() if now - until > half)
-        late = late or (node.witness.vouchers.behind() if node.witness.vouchers else [])
-        since = f"for {duration(now - node.witness.decided_at)}" if node.witness.decided_at else "so far"
-        out.append(
-            f"{since} too few custodians or witnesses have vouched for this view of"
-            f" the ledger. Missing: {', '.join(late)}. After {duration(node.config.max_decision_age)} releases stop"
+    def _restoration(self) -> Restoration:
+        return self.protocol.restoration(
+            self.config.id,
+            self.identity,
+            self.roster,
+            keystore=self.keystore,
+            restore_state=self.restore_state,
+            approvals=self.ceremonies.approvals,
+            bulletins=self.bulletins,
+            kinds=tuple(kind.name for kind in (*BULLETIN_KINDS, REVOCATIONS)),
+            own_kinds=POLICY_KINDS if self.config.policy_signers != self.config.operators else (),
+            epochs=self.epochs,
+            witness=self.witness,
+            changes=self.changes,
+            clock=self.clock,
         )
-    return out
+
+    def _open_followers(self) -> None:
+        """Also finishes the erasures that a crash has interrupted, and applies the ledger's documents."""
+        self.ceremonies.resume()
+        self.restoration = self._restoration()
+        self.ledger_documents = LedgerDocuments(self.config, self.changes, self.bulletins, POLICY_KINDS)
+        self.rosters = Rosters(self.config, self.roster, self.keystore, self.changes, self.approvals, self.clock)
+        self.operator_recovery = OperatorRecovery(self.keystore, self.steady, self.reader.require_current)
+
+
+def _latest_date(store: Keystore, clock: Callable[[], float]) -> int:
+    # The coordinator could date a plan ahead, and finish its ceremony only at the other custodians.
+    now = int(clock())
+    return max([now, *(CeremonyPlan.parse(row.plan).created_at for row in store.ceremonies(since=now - PLAN_SKEW))])
+
+
+def _say(alarm: Alarm) -> None:
+    logger().error("LEDGER ALARM: releases stop", alarm=alarm.number, kind=alarm.kind)
+
+
+def _say_quarantined(entry: QuarantineEntry) -> None:
+    logger().error(
+        "WORKER QUARANTINED: this custodian gives it no shares until an operator lifts the quarantine",
+        entry=entry.number,
+        subjects=list(entry.subjects),
+        reason=entry.reason,
+        why=entry.message,
+        job=entry.job_id,
+        evidence=entry.evidence_sha256,
+    )

@@ -38,7 +38,7 @@ from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.verified import Facts
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.trust.added_owners import AddedOwners
+from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners
@@ -78,7 +78,7 @@ class BackupOwners:
         no_documents = Bulletins(config.directory, (), cluster="", operators={}, threshold=1, keystore=store, clock=int)
         self._sources = Sources(self._changes, no_documents, roster)
         self._control = Control(self._owners, self._sources)
-        self._added = AddedOwners(config, self._owners, self._control, self._changes, lambda: 0)
+        self._added = protocol_of(roster).added_owners(config, self._owners, self._control, self._changes, lambda: 0)
         self._revocations: list[Revocations] = []
         self._is_known = True
         self.has_changes = False
@@ -166,7 +166,7 @@ class BackupOwners:
     def _knows(self, name: str) -> bool:
         return bool(
             (self._folders[OWNER] / f"{name}.json").exists()
-            or self._changes.has(transferred(name))
+            or self._sources.views().entries(transferred(name))
             or listings(self._sources.views().newest, name)
             or self._added.of(name)
             or any(listed == name for listed, _ in self._members() or ())

@@ -110,7 +110,6 @@ class CustodianServer:
         self._documents = WorkThread("documents")  # revocations do not wait for ceremonies
         self._collateral = CollateralService(
             node.collateral,
-            node.changes,
             node.sources,
             self._beside,
             self.metrics.registry,

@@ -83,10 +83,13 @@ class NewLog:
         self._kept = Kept(keystore, changes, self.earlier)
         self.accepted = number(own) > number(theirs)
         self._was_left = 0 < number(own) < number(theirs)
-        if not self.accepted and (self.earlier is None or not changes.cluster_id):
+        if not self.accepted and not self._must_compare():
             with keystore.transaction():
                 keystore.change(_ACCEPT, changes.log)
             self.accepted = True
+
+    def _must_compare(self) -> bool:
+        return self.earlier is not None
 
     def earlier_roster(self) -> InForce | None:
         """The last roster that was decided before this log. A log in between may have decided none."""

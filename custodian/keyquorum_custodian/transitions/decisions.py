@@ -18,6 +18,7 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.operators.roster import Roster, RosterCustodian, peek_roster
 from keyquorum_core.operators.succession import only_adds
+from keyquorum_custodian.decide.replacements import have_stopped, seeds_for
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
@@ -29,7 +30,6 @@ from keyquorum_custodian.transitions.continuation import NewLog
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_custodian.transitions.rosters import has_signed_handover
 from keyquorum_custodian.trust.approvals import Approvals
-from keyquorum_custodian.trust.replacements import have_stopped, seeds_for
 
 __all__ = ["Decisions"]
 

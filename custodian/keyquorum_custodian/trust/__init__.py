@@ -10,7 +10,6 @@
 - ``collateral``: the vendors' newest revocations
 - ``bulletins``: the documents that the cluster's operators signed
 - ``approvals``: requests that wait for the operator, and the decisions
-- ``replacements``: what one approval of a custodian's replacement covers
 - ``operator_recovery``: new operators after the old ones lost their keys
 - ``data_notices``: the files that owners registered under each epoch
 - ``roster_files``: installs a roster with new operators

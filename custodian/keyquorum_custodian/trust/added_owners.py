@@ -41,8 +41,7 @@ def read_added(data: bytes) -> dict[str, Added]:
 
 
 class AddedOwners:
-    """``latest_date`` returns a time that no accepted plan's date is after. Without a cluster id there are no
-    transfers, so a name passes with all its keys and nothing is recorded. Used from one thread."""
+    """``latest_date`` returns a time that no accepted plan's date is after. Used from one thread."""
 
     def __init__(
         self,
@@ -67,7 +66,7 @@ class AddedOwners:
 
     def confirm(self, name: str, fingerprint: str) -> None:
         """Call this before an added owner gets a key. Its file may have been rewritten in place. Raises ``STORAGE``."""
-        if self._changes.cluster_id and self.of(name) != Added(fingerprint):
+        if self.of(name) != Added(fingerprint):
             self._save({**self._record, name: Added(fingerprint)})
 
     def look(self) -> list[str]:
@@ -83,11 +82,13 @@ class AddedOwners:
         if stamps == self._stamps and None not in stamps:
             return
         announced = self._notes.announced()
-        if self._changes.cluster_id:
-            self._record = self._load()
-            self._save(self._next(announced))
+        self._note(announced)
         self._notes.forget_announced(announced)
         self._stamps = stamps
+
+    def _note(self, announced: dict[str, str]) -> None:
+        self._record = self._load()
+        self._save(self._next(announced))
 
     def _next(self, announced: dict[str, str]) -> dict[str, Added]:
         files = {name: identity.fingerprint for name, identity in self._owners.by_hand().items()}

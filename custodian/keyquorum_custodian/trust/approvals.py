@@ -8,36 +8,14 @@ is final. Ceremonies, restores and returns of restored custodians use such reque
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Final
 
-from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
-from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.config import AUTOMATIC
+from keyquorum_custodian.decide.ceremonies.approval import APPROVED, REJECTED, require_approved
 from keyquorum_custodian.keystore.records import ApprovalRow
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["APPROVED", "AUTOMATIC", "REJECTED", "Approvals", "category"]
-
-APPROVED: Final = "approved"
-REJECTED: Final = "rejected"
-
-
-def category(plan: CeremonyPlan) -> str:
-    """The category of a ceremony plan for the operator's approval.
-
-    - ``generate``: the first epoch of a key
-    - ``renew``: a later epoch that is generated independently, for example for another committee or quorum rule
-    - ``rotate``, ``repair``: the routine ceremonies
-    - ``retire``: destroys a retired epoch because the key's policy orders it
-    - ``destroy``: any other destruction
-    - ``replace``: another custodian takes the place of one in the committee
-    """
-    if plan.kind is Kind.GENERATE and not plan.is_first:
-        return "renew"
-    if plan.kind is Kind.DESTROY and plan.ordered_by is OrderedBy.POLICY:
-        return "retire"
-    return str(plan.kind)
+__all__ = ["APPROVED", "AUTOMATIC", "REJECTED", "Approvals"]
 
 
 class Approvals:
@@ -71,31 +49,8 @@ class Approvals:
         self._keystore.ask_approval(row)
 
     def require(self, request_id: str, subject: str) -> None:
-        """Raise :class:`StateError` (``APPROVAL``) until the request is approved, or :class:`RefusedError` if it is
-        rejected."""
-        row = self._keystore.approval(request_id)
-        if row is not None and row.subject != subject:
-            raise RefusedError(
-                Reason.APPROVAL, "the operator was asked about something else", expected=row.subject, actual=subject
-            )
-        if row is not None and row.decision == APPROVED:
-            return
-        if row is not None and row.decision == REJECTED:
-            raise RefusedError(
-                Reason.APPROVAL,
-                "this custodian's admin rejected the request",
-                expected=APPROVED,
-                actual=REJECTED,
-                details={"request": request_id},
-            )
-        raise StateError(
-            Reason.APPROVAL,
-            "the request waits for this custodian's admin to approve it",
-            expected=APPROVED,
-            actual="pending",
-            next_step=f"This custodian's admin must run: keyquorum-custodian approve {request_id}",
-            details={"request": request_id},
-        )
+        """See :func:`require_approved`."""
+        require_approved(self._keystore.approval(request_id), request_id, subject)
 
     def pending(self) -> tuple[ApprovalRow, ...]:
         """The requests without a decision, oldest first."""

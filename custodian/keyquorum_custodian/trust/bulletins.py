@@ -308,7 +308,7 @@ class Bulletins:
         if versions.accepted is not None and versions.accepted.digest == new.digest:
             return versions.accepted
         versions.check_next(bulletin, new, source, self._cluster_id, now, early=early)
-        if self._cluster_id and new.digest != versions.digest:
+        if new.digest != versions.digest:
             self._note_source(versions, bulletin, source, early=early)
         self._keystore.save_bulletin(new.kind, new.version, new.digest, envelope, now)
         slot.envelope_sha256 = sha256

@@ -13,17 +13,18 @@ from cryptography.x509 import ReasonFlags, ocsp
 from keyquorum_core.attestation.formats.collateral_files import Span, kind_of, reading, span_of
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.topics import Topic, document_topic
+from keyquorum_core.changes.topics import document_topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, MAX_BUNDLE, SIGNER, CollateralBundle, Signers, open_bundle
 from keyquorum_core.collateral.objections import max_ages
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.decide.collateral import appointment_in
+from keyquorum_custodian.decide.views import Views
 from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["KeptCollateral", "appointment_in", "decided_appointment"]
+__all__ = ["KeptCollateral"]
 
 
 class KeptCollateral:
@@ -116,9 +117,9 @@ class KeptCollateral:
         effect = "From then on, workers that need it get no keys. Check `keyquorum collateral refresh`."
         return [self._problem] if self._problem else [f"{each.says(now)}. {effect}" for each in first.values()]
 
-    def signer_warnings(self, changes: Changes) -> list[str]:
+    def signer_warnings(self, views: Views) -> list[str]:
         try:
-            appointed = appointment_in(changes)
+            appointed = appointment_in(views)
         except RefusedError as error:
             return [error.message]
         if self.bundle and appointed and self.bundle.appointment != appointed.digest:
@@ -144,30 +145,3 @@ def _revocations_in(folder: Path) -> Iterator[tuple[str, bytes]]:
             data = read_bytes(path, "a vendor's revocation", MAX_BUNDLE)
             span_of(path.name, data)
             yield path.name, data
-
-
-def appointment_in(changes: Changes) -> InForce | None:
-    """The appointment that no log has replaced, whatever its version. Raises ``ROLLBACK`` if the logs disagree."""
-    topic = Topic(SIGNER.name)
-    if not (found := changes.restricting(topic)):
-        return None
-    replaced = {each.digest for log, _ in changes.logs() for each in log.all_of(topic)[:-1]}
-    standing = {each.digest: each for each in found if each.digest not in replaced}
-    # A continuation could lose an appointment, and take a stolen signer's withheld one in its place.
-    if len(standing) != 1:
-        raise RefusedError(
-            Reason.ROLLBACK, "a lost ledger has another collateral signer, so the operators must appoint one again"
-        )
-    return next(iter(standing.values()))
-
-
-def decided_appointment(changes: Changes) -> InForce | None:
-    """As :func:`appointment_in`. Raises ``LEDGER_UNWITNESSED`` until it is decided: a stored bundle outlasts a fork."""
-    appointed, decided = appointment_in(changes), changes.decided(Topic(SIGNER.name))
-    if appointed is not None and (decided is None or decided.digest != appointed.digest):
-        raise UnavailableError(
-            Reason.LEDGER_UNWITNESSED,
-            "the appointment of the collateral signer is not decided yet",
-            next_step="Bring the missing custodians back. If a continuation has lost the appointment, sign a new one.",
-        )
-    return appointed

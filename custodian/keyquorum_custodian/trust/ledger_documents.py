@@ -91,8 +91,6 @@ class LedgerDocuments:
     def update(self) -> None:
         """Compare with the ledger, and with the operator's decisions. Raises ``STORAGE``."""
         changes = self._changes
-        if not changes.cluster_id:
-            return
         # All restrictions first, so that a failure below cannot delay one.
         self._follow_roster()
         for each in self._followed:

@@ -159,8 +159,7 @@ class OperatorRecovery:
                 next_step="Cancel the announcement, and announce a new roster.",
             )
         # The coordinator could cut this custodian off from the roster with which the operators stop the recovery.
-        if self._current().cluster_id:
-            self._require_current(now)
+        self._require_current(now)
         with self._keystore.transaction():  # before the signature leaves
             self._keystore.change(
                 "UPDATE operator_recoveries SET signed_at = ? WHERE number = ? AND signed_at IS NULL", now, found.number

@@ -22,11 +22,11 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import NOTHING
+from keyquorum_custodian.decide.collateral import appointment_in
 from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.server.calls.collateral import CollateralService
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
-from keyquorum_custodian.trust.collateral import appointment_in
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest
 from tests.support import ceremonies
@@ -412,7 +412,7 @@ def test_no_collateral_signer_counts_while_the_logs_disagree(committee, versions
     committee.ledger.enter(other)
     vouch(committee)
     node = committee.nodes["ch-1"]
-    service = CollateralService(node.collateral, node.changes, node.sources, None, CollectorRegistry(), lambda: None)
+    service = CollateralService(node.collateral, node.sources, None, CollectorRegistry(), lambda: None)
     with pytest.raises(KeyquorumError, match="must appoint one again"):
         asyncio.run(service.Keep(CollateralBundle(envelope=b"a bundle"), None))
     assert "must appoint one again" in asyncio.run(service.Keep(CollateralBundle(), None)).warnings[0]
@@ -605,4 +605,4 @@ def test_a_lost_appointment_with_a_lower_version_still_replaces_its_predecessor(
         digest = made.digest
     vouch(committee)
     leave_out_last_change(committee)
-    assert appointment_in(committee.nodes["ch-1"].changes).means == "4"
+    assert appointment_in(committee.nodes["ch-1"].sources.views()).means == "4"

@@ -264,13 +264,17 @@ class Custodians:
             keystore=store,
             changes=changes,
             epochs=epochs,
-            older_epochs=OlderEpochs(store, epochs, changes),
+            older_epochs=OlderEpochs(store, epochs, seat.sources),
             restore_state=restore_state,
             roster_digest=roster.digest,
             clock=clock,
             config=SimpleNamespace(max_decision_age=1),
             witness=SimpleNamespace(decided_at=NOW, require_quiet=_passes),
-            reader=SimpleNamespace(read=len(disk.log) * _LEAVES, require_complete=_passes),
+            reader=SimpleNamespace(
+                read=len(disk.log) * _LEAVES,
+                require_complete=_passes,
+                require_deciding=protocol_of(roster).reader.require_deciding,
+            ),
             waiting=SimpleNamespace(ends=lambda _: {}),
         )
 

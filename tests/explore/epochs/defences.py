@@ -157,9 +157,7 @@ DEFENCES = {
     ),
     "no older epoch after its newest": Defence(OlderEpochs.stated, "int(epoch) > newest.epoch", "0", "create upgrade"),
     "no older epoch after all lists": Defence(OlderEpochs.stated, "not self._is_due()", "0", "upgrade import"),
-    "it states imported certificates": Defence(
-        OlderEpochs.stated, "self._changes.has(old_epoch(name))", "False", _NEWCOMER
-    ),
+    "it states imported certificates": Defence(OlderEpochs.stated, "self._newest(old_epoch(name))", "False", _NEWCOMER),
     "it states imported seeds": Defence(
         OlderEpochs.has_seeds, "old_epoch(name).read(each).is_held", "False", _NEWCOMER
     ),

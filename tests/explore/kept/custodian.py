@@ -136,7 +136,9 @@ class Custodian:
             changes=self.changes,
             witness=_QUIET,
             restore_state=_QUIET,
-            reader=SimpleNamespace(read=self.sizes[-1][0], require_complete=lambda: None),
+            reader=SimpleNamespace(
+                read=self.sizes[-1][0], require_complete=lambda: None, require_deciding=lambda: None
+            ),
             roster_digest=FIRST.digest,
             clock=lambda: NOW,
             config=SimpleNamespace(max_decision_age=1),

@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 from keyquorum_core.changes import handover, voters
 from keyquorum_core.changes.state import InForce
+from keyquorum_custodian.decide.replacements import have_stopped
 from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.transitions import confirmations, decisions
-from keyquorum_custodian.trust.replacements import have_stopped
 from tests.explore.rosters.chains import Link, Voter
 
 LONG_AGO, NOW = 1_800_000_000, 1_801_000_000

@@ -14,6 +14,7 @@ from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore
 from keyquorum_custodian.ledger.witness import Witness
+from keyquorum_custodian.legacy.ledger import OlderVouchers
 from tests.support.ledger import MemoryLog
 
 __all__ = ["AGE", "COSIGNERS", "LOG", "ME", "OTHERS", "QUORUM", "START", "TRUST", "Scene", "make_scene"]
@@ -45,7 +46,9 @@ class Scene:
 
     def restart(self, trust: LogTrust | None = TRUST) -> Witness:
         store = LedgerStore(self.keystore)
-        self.witness = Witness(trust, COSIGNERS[ME], store, self.clock, max_age=AGE, on_alarm=self.heard.append)
+        self.witness = Witness(
+            trust, COSIGNERS[ME], store, self.clock, max_age=AGE, vouchers=OlderVouchers, on_alarm=self.heard.append
+        )
         return self.witness
 
     def vouch(self) -> None:

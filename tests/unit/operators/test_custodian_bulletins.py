@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum_custodian.legacy.trust import OlderBulletins
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
@@ -64,7 +65,7 @@ class Custodian:
         self.bulletins = self._start(OPERATORS, 2)
 
     def _start(self, operators: Mapping[str, PublicIdentity], threshold: int) -> Bulletins:
-        return Bulletins(
+        return OlderBulletins(
             self.folder,
             (NUMBER, OTHER),
             cluster="demo",

@@ -12,8 +12,8 @@ from keyquorum_core.collateral.bundle import SIGNER
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_custodian.decide.collateral import decided_appointment
 from keyquorum_custodian.release.revocations import Withdrawn
-from keyquorum_custodian.trust.collateral import decided_appointment
 from tests.support.ceremonies import refused
 from tests.support.logs.documents import cluster
 from tests.support.scenes import gate
@@ -64,10 +64,10 @@ def test_each_appointment_of_a_collateral_signer_counts_only_when_it_is_decided(
     for _ in range(2):
         body = json.loads(PublicKeys("fetcher", "operator", Identity.generate().public, b"-").to_bytes())
         cluster.enter(last := cluster.change(SIGNER.name, body, after=last), decided=False)
-        error = refused(Reason.LEDGER_UNWITNESSED, decided_appointment, cluster.node.changes)
+        error = refused(Reason.LEDGER_UNWITNESSED, decided_appointment, cluster.node.sources.views())
         assert error.message == "the appointment of the collateral signer is not decided yet"
         cluster.decide()
-        assert decided_appointment(cluster.node.changes).digest == peek_bulletin(last).digest
+        assert decided_appointment(cluster.node.sources.views()).digest == peek_bulletin(last).digest
 
 
 @pytest.mark.parametrize("version", [5, 9])

@@ -119,7 +119,7 @@ def test_leaves_are_not_read_if_they_have_the_signed_root_but_not_the_signed_siz
 
 
 def test_recent_vouchers_without_a_decision_point_to_the_roster(scene):
-    vouchers = Vouchers(TRUST, LedgerStore(scene.keystore), "log", ME, max_age=AGE, now=START, by_ledger=True)
+    vouchers = Vouchers(TRUST, LedgerStore(scene.keystore), "log", ME, max_age=AGE, now=START)
     refused(Reason.LEDGER_UNWITNESSED, "too few others vouched", vouchers.require, START)
     vouchers.take(dict.fromkeys(OTHERS, START), 1, 1, START)
     refused(Reason.LEDGER_UNWITNESSED, "the ledger has a roster that is not decided", vouchers.require, START)

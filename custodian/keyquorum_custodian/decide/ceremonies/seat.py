@@ -20,7 +20,14 @@ from keyquorum_core.legacy.epoch_lists import old_epoch, old_key
 from keyquorum_core.operators.roster import Roster, RosterCustodian, peek_roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_custodian.decide import rosters
-from keyquorum_custodian.decide.records import CeremonyRow, EpochRow, HeldEpochs, Restored, require_not_erased
+from keyquorum_custodian.decide.records import (
+    ApprovalRow,
+    CeremonyRow,
+    EpochRow,
+    HeldEpochs,
+    Restored,
+    require_not_erased,
+)
 from keyquorum_custodian.decide.views import Sources
 
 __all__ = ["Certified", "Records", "Seat", "Work"]
@@ -63,6 +70,7 @@ class Records(Protocol):
     def confirmed(self, key_id: str) -> Iterator[bytes]: ...
     def live_ceremony(self, key_id: str, epoch: int) -> CeremonyRow | None: ...
     def gifts_of(self, key_id: str) -> tuple[CeremonyRow, ...]: ...
+    def approval(self, request_id: str) -> ApprovalRow | None: ...
     def roster_payload(self, digest: str) -> bytes | None: ...
 
 

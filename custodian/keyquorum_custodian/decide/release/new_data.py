@@ -1,6 +1,7 @@
 """Whether this custodian endorses an epoch's sealing key for new data (docs/spec/data-set.md).
 
 Invariant: new data is sealed only to the newest epoch of a real key, whose seeds only the present custodians hold.
+This custodian must have read the whole ledger, and recently.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ _LONGEST: Final = 366 * 86400
 
 
 def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> Held:
-    """The epoch, if it is active. The caller has checked that this custodian has read the ledger, and recently."""
+    """The epoch, if it is active."""
+    checks.own.restored.require_proved()
+    checks.own.require_current(now)  # the epoch could have been retired
     checks.require_roster(now)  # the next one could remove a holder of its seeds
     checks.own.restored.require_served(key_id, number)
     epoch = checks.own.epochs.active(key_id, number)
@@ -29,6 +32,8 @@ def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> Held:
     if epoch.policy.canary:
         raise RefusedError(Reason.CANARY, "no data can be sealed to a canary key", next_step="Use another key.")
     epoch.require_active()
+    # An owner who seals with a fingerprint does not ask which epoch is the newest.
+    checks.own.require_confirmed(epoch)
     return epoch
 
 

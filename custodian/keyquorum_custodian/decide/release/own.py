@@ -12,7 +12,7 @@ from typing import Protocol
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.owners.files import AddedByAdmin, Requests
-from keyquorum_custodian.decide.records import Epoch, HeldEpochs, Restored
+from keyquorum_custodian.decide.records import Epoch, Held, HeldEpochs, Restored
 from keyquorum_custodian.decide.release.quota import Quota
 from keyquorum_custodian.decide.release.request import Inclusion
 
@@ -69,3 +69,7 @@ class Own:
     quota: Quota
     has_answered: Callable[[bytes], bool]
     """Whether a release with this leaf hash is recorded."""
+    require_current: Callable[[int], None]
+    """At this time, this custodian has read the whole ledger, and a deciding set has cosigned it recently."""
+    require_confirmed: Callable[[Held], None]
+    """The ledger has this epoch's certificate, or has imported it as its key's newest one."""

@@ -17,10 +17,7 @@ __all__ = ["check_slots"]
 
 
 def check_slots(names: Names, request: KeyRequest, seeds: int, *, with_data: bool) -> None:
-    """For a custodian with this many seeds. Raises ``UNSUPPORTED``, ``TOO_LARGE``, ``DIGEST`` or ``EPOCH``."""
-    # Without the ledger's say, this custodian cannot know the oldest epoch that the owner allows.
-    if not names.view.log.cluster_id:
-        raise RefusedError(Reason.UNSUPPORTED, "slots need a roster that names an oldest release")
+    """For a custodian with this many seeds. Raises ``TOO_LARGE``, ``DIGEST`` or ``EPOCH``."""
     require_room(seeds, request.slot_count)
     # A right to use slots must not open a data set with the same name.
     if with_data:

@@ -10,10 +10,10 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.operators.roster import Roster
+from keyquorum_custodian.decide.collateral import decided_appointment
 from keyquorum_custodian.decide.views import Sources
-from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.offload import Work
-from keyquorum_custodian.trust.collateral import KeptCollateral, decided_appointment
+from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperServicer
 from keyquorum_runtime.system.logs import logger
@@ -27,7 +27,6 @@ class CollateralService(CollateralKeeperServicer):
     def __init__(
         self,
         kept: KeptCollateral,
-        changes: Changes,
         sources: Sources,
         work: Work,
         registry: CollectorRegistry,
@@ -35,7 +34,8 @@ class CollateralService(CollateralKeeperServicer):
     ) -> None:
         self._sources = sources
         self._require_current = require_current
-        self._kept, self._changes, self._work = kept, changes, work
+        self._kept = kept
+        self._work = work
         text = "When the first file of this custodian's collateral expires, unix seconds."
         gauge = Gauge("keyquorum_custodian_collateral_expires", text, registry=registry)
         gauge.set_function(lambda: next((each.expires_at for each in kept.spans()), math.inf))
@@ -45,7 +45,7 @@ class CollateralService(CollateralKeeperServicer):
         if request.envelope:
             await self._take(request.envelope)
             logger().info("collateral accepted", digest=kept.digest.hex())
-        warnings = kept.signer_warnings(self._changes) + kept.warnings()
+        warnings = kept.signer_warnings(self._sources.views()) + kept.warnings()
         return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=warnings)
 
     async def _take(self, envelope: bytes) -> None:
@@ -62,4 +62,4 @@ class CollateralService(CollateralKeeperServicer):
         # The coordinator could cut this custodian off from a new appointment.
         self._require_current()
         _, *later = self._sources.roster_views().each(lambda view: view.roster)
-        return decided_appointment(self._changes), later
+        return decided_appointment(self._sources.views()), later

@@ -133,9 +133,7 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
         return self._description.describe(request.keys_digest)
 
     async def Revoke(self, request: pb.RevokeRequest, context: _Context) -> pb.RevokeResponse:
-        # Otherwise a coordinator could lift a revocation with a change that the ledger has refused, or never saw.
-        if self._node.roster.cluster_id:
-            raise RefusedError(Reason.ROSTER, "under its roster, this custodian takes revocations from the ledger")
+        self._node.revoking.require_relayed()
         accepted, changed = await self._node.withdrawn.accept(request.document, self._work)
         if changed:
             self._log.warning("revocations changed", version=accepted.version, changes=changed[:64])

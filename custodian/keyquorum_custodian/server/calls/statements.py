@@ -6,7 +6,7 @@ from itertools import islice
 
 from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.changes.statement import MAX_ASKED, MAX_OWNERS, Question, Statement
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import RefusedError
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.server.calls.subjects import subjects
 
@@ -16,12 +16,7 @@ __all__ = ["state"]
 def state(node: Node, question: Question) -> Statement:
     """Raises an error whenever this custodian would not cosign, and ``ROSTER`` if the ledger decides nothing."""
     changes, witness = node.changes, node.witness
-    if not changes.cluster_id:
-        raise RefusedError(
-            Reason.ROSTER,
-            "this custodian's roster names no oldest release",
-            next_step="Its admin must install the newest roster.",
-        )
+    node.reader.require_deciding()
     node.restore_state.require_proved()
     witness.require_quiet()
     node.reader.require_complete()

@@ -1,0 +1,87 @@
+"""Which ceremonies need the approval of this custodian's admin, and whether they have it.
+
+Invariants:
+
+- An approval names the plan's digest, and covers no other plan. A decision is final.
+- A plan needs none only if the admin has made its category automatic, or has approved its target's keys before.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_custodian.decide.ceremonies.newcomers import is_for_newcomer
+from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.records import ApprovalRow
+from keyquorum_custodian.decide.replacements import gets_seeds
+
+__all__ = ["APPROVED", "REJECTED", "Admin", "category", "needed_approval", "require_approved"]
+
+APPROVED: Final = "approved"
+REJECTED: Final = "rejected"
+
+
+def category(plan: CeremonyPlan) -> str:
+    """The category of a ceremony plan for the operator's approval.
+
+    - ``generate``: the first epoch of a key
+    - ``renew``: a later epoch that is generated independently, for example for another committee or quorum rule
+    - ``rotate``, ``repair``: the routine ceremonies
+    - ``retire``: destroys a retired epoch because the key's policy orders it
+    - ``destroy``: any other destruction
+    - ``replace``: another custodian takes the place of one in the committee
+    """
+    if plan.kind is Kind.GENERATE and not plan.is_first:
+        return "renew"
+    if plan.kind is Kind.DESTROY and plan.ordered_by is OrderedBy.POLICY:
+        return "retire"
+    return str(plan.kind)
+
+
+class Admin(Protocol):
+    def automatic(self, kind: str) -> bool: ...
+    def has_approved(self, line: str) -> bool: ...
+
+
+async def needed_approval(seat: Seat, admin: Admin, plan: CeremonyPlan, *, is_pending: bool) -> str:
+    """The category in which the admin must approve the plan, or an empty text. ``is_pending`` before *propose*."""
+    # A rotation needs no admin, and a replacement can be absent from it or copy the others' commitments.
+    is_first_gift = is_pending and await is_for_newcomer(seat, plan)
+    kind = str(Kind.REPLACE) if is_first_gift else category(plan)
+    if admin.automatic(kind):
+        return ""
+    asked = seat.keystore.approval(plan.ceremony_id)
+    if kind != Kind.REPLACE or (asked is not None and asked.decision):
+        return kind
+    # A restored custodian gets here only after the approval of its restore, which says that it gets its seeds.
+    is_restored_target = plan.target == seat.me and seat.restore_state.mark is not None
+    return "" if is_restored_target or admin.has_approved(gets_seeds(seat.roster, plan.target)) else kind
+
+
+def require_approved(row: ApprovalRow | None, request_id: str, subject: str) -> None:
+    """Raises ``APPROVAL``: :class:`StateError` until the admin decides, and :class:`RefusedError` after a rejection."""
+    if row is not None and row.subject != subject:
+        raise RefusedError(
+            Reason.APPROVAL, "the operator was asked about something else", expected=row.subject, actual=subject
+        )
+    if row is not None and row.decision == APPROVED:
+        return
+    if row is not None and row.decision == REJECTED:
+        raise RefusedError(
+            Reason.APPROVAL,
+            "this custodian's admin rejected the request",
+            expected=APPROVED,
+            actual=REJECTED,
+            details={"request": request_id},
+        )
+    raise StateError(
+        Reason.APPROVAL,
+        "the request waits for this custodian's admin to approve it",
+        expected=APPROVED,
+        actual="pending",
+        next_step=f"This custodian's admin must run: keyquorum-custodian approve {request_id}",
+        details={"request": request_id},
+    )
