@@ -403,7 +403,9 @@ async def drive(committee, database: Path, plan: bytes, calls: int) -> None:
 
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: None)
     stored = open_database(database)
-    ceremonies = Ceremonies(stored, DirectFanout(committee, Link))
+    # Releases before 0.4 have one class for both protocols.
+    make = getattr(import_module("tests.support.direct"), "ceremonies_of", Ceremonies)
+    ceremonies = make(stored, DirectFanout(committee, Link))
     with contextlib.suppress(Death):
         async for _ in ceremonies.run(plan):
             pass

@@ -25,6 +25,7 @@ results with a signed statement.
 - ``lease``: limits how long the worker may hold a job's key
 - ``machine``: this machine's GPUs, CPUs and memory
 - ``stopping``: ends the worker on signals
+- ``legacy``: what differs in a cluster without an oldest release
 """
 
 __all__ = ["secret"]

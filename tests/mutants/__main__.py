@@ -21,8 +21,6 @@ TARGETS = (
     "keyquorum_custodian.keys.seeds",
     # the gate
     "keyquorum_custodian.release",
-    "keyquorum_custodian.legacy.older_list",
-    "keyquorum_custodian.legacy.revoked_grants",
     # ceremonies
     "keyquorum_core.ceremony",
     "keyquorum_custodian.ceremonies",
@@ -55,6 +53,7 @@ TARGETS = (
     "keyquorum_coordinator.api.requests.jobs",
     "keyquorum_coordinator.api.requests.workers",
     "keyquorum_coordinator.api.acting",
+    "keyquorum_coordinator.legacy.api",
 )
 # Switches work only in the test's own process. The other folders test clusters of processes.
 _FOLDERS = ("tests/unit", "tests/adversarial", "tests/integration")

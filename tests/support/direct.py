@@ -11,13 +11,14 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.ceremonies.manager import Ceremonies, CeremonyProgress
 from keyquorum_coordinator.custodians.latency import Latency
 from keyquorum_coordinator.custodians.priority import Precedence
+from keyquorum_coordinator.legacy.protocol import protocol_of
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_custodian.server.calls.services import CeremoniesService
 from tests.support.custodian import Committee
 from tests.support.fuses import Fuse
 from tests.support.samples.databases import engine_of
 
-__all__ = ["DirectFanout", "DirectLink", "MortalDatabase", "end_of", "open_database"]
+__all__ = ["DirectFanout", "DirectLink", "MortalDatabase", "ceremonies_of", "end_of", "open_database"]
 
 T = TypeVar("T")
 Interfere = Callable[[str, str, Any], Awaitable[Any]]
@@ -79,6 +80,11 @@ class MortalDatabase(Database):
 
 def open_database(path: Path) -> MortalDatabase:
     return MortalDatabase(engine_of(path))
+
+
+def ceremonies_of(database, fanout, **more):
+    """The ceremony engine for this fanout's roster, without a ledger."""
+    return protocol_of(fanout.roster).ceremonies(database, fanout, changes=None, **more)
 
 
 async def end_of(ceremonies: Ceremonies, plan: bytes) -> CeremonyProgress:

@@ -164,10 +164,8 @@ class AgentsService(rpc.ServicesServicer):
         return pb.LeaveServiceResponse()
 
     async def _require_owner(self, name: str, signer: PublicIdentity) -> None:
-        if not self._job_requests.fanout.roster.cluster_id:  # custodians state nothing
-            return
         # Agents get the newest service of a name. A thief of the TLS key could store one that never runs.
-        if not await self._job_requests.withdrawals.heirs.has_name(name, signer.fingerprint):
+        if await self._job_requests.withdrawals.heirs.is_stranger(name, signer.fingerprint):
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the service's signer is not {name}", actual=signer.fingerprint)
 
     async def _owner_of(self, service_id: str, context: _Context) -> PublicIdentity:

@@ -158,8 +158,7 @@ class StatusReporter:
         return [of_expiry(each) for each in self._certificates.own]
 
     async def outlook(self, asker: OutlookAsker) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
-        """The prospects and the calendar that an operator's status would show. There are no prospects with a roster
-        that names no oldest release."""
+        """The prospects and the calendar that an operator's status would show."""
         links, roster = self._fanout.links, self._fanout.roster
         refusal, refusals, own = await self._database.call(self._policy.outlook)
         epochs, dates = {}, []
@@ -173,11 +172,18 @@ class StatusReporter:
         reported = joined({name: map(CalendarEntry.read, ends) for name, ends in described.items()})
         calendar = [*of_roster(roster), *self.of_certificates(), *own, *reported, *of_epochs(dates)]
         calendar += await self.teams.ends()
-        if not roster.cluster_id:
-            return (), calendar
         absent = {name: "it does not serve" for name, link in links.items() if not self._serves(link)}
         witnesses = [each.name for each in self._ledger().witnesses if each.cosigned_at and not each.problem]
-        given = Circumstances(epochs, absent, witnesses, Verdict.of_coordinator(refusal, own), refusals)
+        verdict = Verdict.of_coordinator(refusal, own)
+        return await self._judged(
+            asker, Circumstances(epochs, absent, witnesses, verdict, refusals), witnesses, calendar
+        )
+
+    async def _judged(
+        self, asker: OutlookAsker, given: Circumstances, witnesses: list[str], calendar: list[CalendarEntry]
+    ) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
+        """The custodians' verdicts as prospects, and the calendar with their ends."""
+        roster = self._fanout.roster
         question = Question(secrets.token_hex(16), outlook=True)
         answer = await asker.ask(question, None)
 

@@ -73,7 +73,7 @@ class ReviewsService(rpc.ReviewsServicer):
         is_other = before is not None and Mailbox.peek(before).identity != mailbox.identity
         signer = mailbox.identity.fingerprint
         # A thief of the TLS key could replace it by one that every sender refuses.
-        if is_other and self._job_requests.fanout.roster.cluster_id and not await heirs.has_name(me, signer):
+        if is_other and await heirs.is_stranger(me, signer):
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the signer of this key is not {me}", actual=signer)
         row = MailboxRow(owner=me, envelope=request.envelope)
         await self._change(things.MAILBOX, me, lambda session: session.merge(row))

@@ -145,16 +145,15 @@ class _Delivery:
         """Gives a restored board the later rosters and members that the store or the ledger has brought back. Returns
         whether there were any."""
         is_open = server.confirmation.problem is None
-        if not server.fanout.roster.cluster_id or (is_open and self._compared == server.authority.version):
+        if is_open and self._compared == server.authority.version:
             return False
         version = server.authority.version
-        contents = server.changes.contents
-        missed = await contents.rosters(self._served)
+        missed = await server.changes.later_rosters(self._served)
         # Of two rosters of one version, only the operators can say which one counts.
         if len({peek_roster(envelope).version for envelope in missed.values()}) < len(missed):
             missed = {}
         members = await server.authority.newest(Topic(MEMBERS)) if is_open else None
-        if members is not None and (row := await contents.stored(members.digest)) is not None:
+        if members is not None and (row := await server.changes.contents.stored(members.digest)) is not None:
             missed[members.digest] = row.content
         register = self._board.register
         self._shown |= {each.digest for each in (*register.chain, *register.accepted.values())}

@@ -18,7 +18,6 @@ from keyquorum_coordinator.storage.data_tables import NoticeRow
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.index import things
 from keyquorum_core.ceremony.destroy import (
-    CONSENT_TYPE,
     DESTRUCTION_RECEIPT_TYPE,
     Consent,
     DestructionReceipt,
@@ -59,48 +58,49 @@ class Destroying(Driver):
             return
         if self.clock() > self.plan.created_at + PLAN_LIFETIME:
             self.abandon(Reason.STALE, "the plan has expired before the ceremony's end", error)
-        # Without the ledger, a liar could say this to keep the erasure from a custodian that is away.
-        if error.reason is Reason.NOT_FOUND and self.roster.cluster_id:
+        self._abandon_if_forgotten(error)
+
+    def _abandon_if_forgotten(self, error: KeyquorumError) -> None:
+        if error.reason is Reason.NOT_FOUND:
             self.abandon(Reason.NOT_FOUND, "a custodian has forgotten the ceremony", error)
 
     async def _destroy(self) -> None:
-        plan, everyone = self.plan, sorted(self.links)
         propose = pb.ProposeRequest(plan=self.envelope)
-        proposed = await self.ask_all(
-            Step.PROPOSE,
-            everyone,
-            lambda link: self._consent(link, propose),
-        )
+        proposed = await self.ask_all(Step.PROPOSE, sorted(self.links), lambda link: self._consent(link, propose))
         envelopes = {name: each.statement for name, each in parse(Step.PROPOSE, pb.ProposeResponse, proposed).items()}
-        erasure = self._erasure(envelopes) if self.roster.cluster_id else b""
-        await self.enter(Step.ERASE, present=everyone)
-        if erasure:
-            await self.decide(
-                erasure,
-                "a cancellation, an owner's notice, a policy, a revocation or a roster entered the ledger first",
-            )
-        request = pb.EraseRequest(ceremony_id=plan.ceremony_id, consents=[envelopes[name] for name in everyone])
+        answers = parse(Step.ERASE, pb.EraseResponse, await self._erase(envelopes))
+        await self._finish({name: each.receipt for name, each in answers.items()}, _backups(answers))
+
+    async def _erase(self, consents: Mapping[str, bytes]) -> Mapping[str, bytes]:
+        """Have the ledger decide, and return the answers to *erase*."""
+        erasure = self._erasure(consents)
+        await self.enter(Step.ERASE, present=consents)
+        why_void = "a cancellation, an owner's notice, a policy, a revocation or a roster entered the ledger first"
+        await self.decide(erasure, why_void)
         try:
-            erased = await self.ask_all(Step.ERASE, everyone, lambda link: self._receipt(link, request))
+            return await self._receipts(consents)
         except KeyquorumError:
-            if erasure and plan.ordered_by is OrderedBy.POLICY:
+            if self.plan.ordered_by is OrderedBy.POLICY:
                 await self.require_not_spared(erasure)
             raise
-        answers = parse(Step.ERASE, pb.EraseResponse, erased)
-        await self._finish({name: each.receipt for name, each in answers.items()}, _backups(answers))
+
+    async def _receipts(self, consents: Mapping[str, bytes]) -> Mapping[str, bytes]:
+        everyone = sorted(consents)
+        request = pb.EraseRequest(ceremony_id=self.plan.ceremony_id, consents=[consents[name] for name in everyone])
+        return await self.ask_all(Step.ERASE, everyone, lambda link: self._receipt(link, request))
 
     async def _consent(self, link: Link, request: pb.ProposeRequest) -> pb.ProposeResponse:
         attempt = phase(self.plan.kind, Step.PROPOSE).attempt
         response: pb.ProposeResponse = await link.ceremonies.Propose(request, timeout=attempt)
-        if self.roster.cluster_id:
-            signer = {link.id: self.identities[link.id]}
-            change = verify_bulletin(response.statement, ERASURE, signer, 1, cluster=self.plan.cluster)
-            consent = Consent(Erasure.read(change).plan, link.id)
-        else:
-            consent = Consent.parse(self.signed(response.statement, CONSENT_TYPE, link.id, "consent"))
-        check_consents(self.plan, [link.id], {link.id: consent})
+        check_consents(self.plan, [link.id], {link.id: self._open_consent(response.statement, link.id)})
         # A liar could pad its answer, which stays stored for as long as it withholds its receipt.
         return pb.ProposeResponse(statement=compact(response.statement, MAX_CERTIFICATE))
+
+    def _open_consent(self, envelope: bytes, custodian: str) -> Consent:
+        change = verify_bulletin(
+            envelope, ERASURE, {custodian: self.identities[custodian]}, 1, cluster=self.plan.cluster
+        )
+        return Consent(Erasure.read(change).plan, custodian)
 
     @staticmethod
     def _erasure(consents: Mapping[str, bytes]) -> bytes:

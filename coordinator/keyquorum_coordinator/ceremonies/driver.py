@@ -121,7 +121,7 @@ class _VoidError(StateError):
 
 class Driver(ABC):
     """Drives one ceremony step by step. ``tell`` is called with each progress report. ``clock`` returns unix
-    seconds. ``changes`` is needed if the ledger decides."""
+    seconds."""
 
     def __init__(
         self,
@@ -131,7 +131,7 @@ class Driver(ABC):
         plan_envelope: bytes,
         tell: Callable[[CeremonyProgress], None],
         clock: Callable[[], float],
-        changes: Changes | None = None,
+        changes: Changes,
     ) -> None:
         self._changes = changes
         self.database = database
@@ -184,8 +184,6 @@ class Driver(ABC):
 
     async def decide(self, outcome: bytes, why_void: str) -> None:
         """Have the ledger decide on a certificate or an erasure. Raises as :meth:`Changes.settle`, and ``STATE``."""
-        if self._changes is None:
-            raise UnavailableError(Reason.UNSUPPORTED, "this ceremony needs the ledger, and its driver has none")
         if not await self._changes.settle(outcome, self.acted_on, stored=outcome == self._stored_change):
             raise _VoidError(
                 Reason.STATE,
@@ -205,8 +203,6 @@ class Driver(ABC):
     async def require_not_spared(self, erasure: bytes) -> None:
         """Raise ``STATE`` if a custodian keeps the epoch against this decided erasure. No receipt will come then, and
         the ceremony would stand in the way of the operators' order."""
-        if self._changes is None:
-            return
         digest = peek_bulletin(erasure).digest
         question = Question(secrets.token_hex(16), changes=(digest,))
         stated = self._changes.verified(question, await self._changes.ask(question)).valid
@@ -458,16 +454,13 @@ class Driver(ABC):
         await self.write(partial(self._enter, step, present, certificate))
 
     async def enter_activate(self, certificate: bytes) -> None:
-        """Store a new epoch's complete certificate, also as the content of a change if the ledger decides. It makes
-        the answers so far unnecessary."""
-        changes = self._changes if self.roster.cluster_id else None
-        short = len(certificate) <= _EARLY_BYTES
-        store = None if changes is None else await changes.contents.storing(certificate, short=short)
+        """Store a new epoch's complete certificate, also as the content of a change. It makes the answers so far
+        unnecessary."""
+        store = await self._changes.contents.storing(certificate, short=len(certificate) <= _EARLY_BYTES)
 
         def work(session: Session) -> None:
             self._enter(Step.ACTIVATE, self.settled, certificate, session)
-            if store is not None:
-                store(session)
+            store(session)
 
         self._unsaved.clear()
         await self.write(work)

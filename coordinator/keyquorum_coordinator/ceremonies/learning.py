@@ -52,6 +52,7 @@ class Learning:
         database: Database,
         fanout: Fanout,
         ceremonies: Ceremonies,
+        lost: LostEpochs,
         now: Callable[[], int],
         attempt: Callable[[Hashable, Callable[[], Awaitable[None]]], Awaitable[None]],
     ) -> None:
@@ -60,7 +61,7 @@ class Learning:
         self._ceremonies = ceremonies
         self._now = now
         self._attempt = attempt
-        self._lost = None if ceremonies.changes is None else LostEpochs(fanout, ceremonies.changes)
+        self._lost = lost
         self._next_search = 0.0
         self._has_rosters = False
         self._intact: set[_Where] = set()
@@ -108,7 +109,7 @@ class Learning:
     async def _learn_rosters(self) -> None:
         """Store the ledger's rosters that this database has missed. No epoch from before a gap could be verified."""
         changes = self._ceremonies.changes
-        if changes is None or self._has_rosters:
+        if self._has_rosters:
             return
         while (oldest := (await self._rosters())[-1]).first_roster:
             found = None
@@ -157,23 +158,19 @@ class Learning:
 
     def _is_listed(self, found: EpochCertificate) -> bool:
         """Whether enough custodians describe themselves as holders of this certificate."""
+        holders = [name for name, digest in self._listed(found).items() if digest == found.digest]
+        return self._fanout.quorum.is_qualified(holders)
+
+    def _listed(self, found: EpochCertificate) -> dict[str, str]:
+        """The digest that each custodian lists for this certificate's epoch."""
         where = found.plan.key_id, found.plan.epoch
         # The list of an absent or restored custodian can be older than an erasure.
         current = [link for link in self._fanout.links.values() if link.connected and not link.restored]
-        digests = {link.id: link.digests[where] for link in current if where in link.digests}
-        holders = [name for name, digest in digests.items() if digest == found.digest]
-        if self._fanout.quorum.is_qualified(holders):
-            return True
-        if self._fanout.roster.cluster_id:
-            return False
-        # Without the ledger, only its holders know an epoch of an earlier committee.
-        return len(holders) == len(digests) and found.plan.quorum.is_qualified(holders)
+        return {link.id: link.digests[where] for link in current if where in link.digests}
 
     async def _is_stated(self, rosters: Sequence[Roster], found: EpochCertificate) -> bool:
         """Whether a quorum states that the epoch is real, and not erased."""
         changes, quorum = self._ceremonies.changes, self._fanout.quorum
-        if changes is None or not self._fanout.roster.cluster_id:
-            return False
         claimed = ClaimedEpoch(found.plan.key_id, found.plan.epoch, found.digest)
         tag = epoch_topic(claimed.key_id, claimed.epoch).tag
         question = Question(secrets.token_hex(16), topics=(tag,), changes=(claimed.digest,), keys=(claimed.name,))
@@ -186,7 +183,7 @@ class Learning:
 
     async def _search(self, known: set[tuple[str, int]]) -> None:
         """Learn the epochs and erasures that only the ledger has, if a search is due."""
-        if self._lost is None or not self._fanout.roster.cluster_id or time.monotonic() < self._next_search:
+        if time.monotonic() < self._next_search:
             return
         if not self._fanout.quorum.is_qualified([link.id for link in self._fanout.links.values() if link.connected]):
             return
@@ -195,10 +192,10 @@ class Learning:
             return
         self._next_search = time.monotonic() + _SEARCH_PAUSE
         for key_id, numbers in sorted(found.items()):
-            await self._attempt(("lost", key_id), partial(self._learn_lost, self._lost, key_id, numbers))
-        await self._attempt("erasures", partial(self._learn_erasures, self._lost))
+            await self._attempt(("lost", key_id), partial(self._learn_lost, key_id, numbers))
+        await self._attempt("erasures", self._learn_erasures)
 
-    async def _learn_erasures(self, lost: LostEpochs) -> None:
+    async def _learn_erasures(self) -> None:
         def is_held(where: _Where) -> bool:
             links = self._fanout.links.values()
             return self._fanout.quorum.is_qualified([link.id for link in links if where in link.keys])
@@ -208,11 +205,11 @@ class Learning:
                 mark_destroyed(session, key_id, epoch, self._now())
 
         live = [(each.key_id, each.epoch) for each in await self._ceremonies.keys() if each.state != "destroyed"]
-        async for where in lost.erased([where for where in live if not is_held(where)]):
+        async for where in self._lost.erased([where for where in live if not is_held(where)]):
             await self._database.write(partial(mark, *where))
 
-    async def _learn_lost(self, lost: LostEpochs, key_id: str, numbers: set[int]) -> None:
-        async for envelope in lost.certificates(key_id, numbers):
+    async def _learn_lost(self, key_id: str, numbers: set[int]) -> None:
+        async for envelope in self._lost.certificates(key_id, numbers):
             await self._store(envelope)
 
     async def _store(self, envelope: bytes) -> None:

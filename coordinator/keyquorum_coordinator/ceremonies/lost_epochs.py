@@ -32,7 +32,7 @@ __all__ = ["LostEpochs"]
 
 
 class LostEpochs:
-    """Asks the custodians for signed statements, and believes only a quorum. The roster must have a cluster id."""
+    """Asks the custodians for signed statements, and believes only a quorum."""
 
     def __init__(self, fanout: Fanout, changes: Changes) -> None:
         self._fanout = fanout

@@ -16,11 +16,13 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import aclosing
 from functools import partial
 from operator import attrgetter
+from typing import ClassVar
 
 import grpc.aio
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.learning import Learning
+from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch, Spared, nothing_spared
 from keyquorum_coordinator.ceremonies.scheduled_plans import Certified, policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
@@ -53,11 +55,14 @@ class Tending:
     ``clock`` returns unix seconds. ``spared`` returns the keys that a drill uses now. Their epochs are not rotated or
     destroyed here."""
 
+    LEARNING: ClassVar[type[Learning]] = Learning
+
     def __init__(
         self,
         database: Database,
         fanout: Fanout,
         ceremonies: Ceremonies,
+        lost: LostEpochs,
         *,
         every: float = 10.0,
         clock: Callable[[], float] = time.time,
@@ -74,7 +79,7 @@ class Tending:
         """Epochs that are kept because owners depend on them. Each was logged."""
         self._left_to_operators: set[tuple[str, int]] = set()
         self._vouching = Vouching(fanout, self._now)
-        self._learning = Learning(database, fanout, ceremonies, self._now, self._attempt)
+        self._learning = self.LEARNING(database, fanout, ceremonies, lost, self._now, self._attempt)
         self._wake = asyncio.Event()
         self._certificates: dict[str, Certified] = {}
         self._active: dict[tuple[str, int], float] = {}
@@ -139,11 +144,6 @@ class Tending:
     # -- what is due --------------------------------------------------------------------------------------------------
 
     async def _follow_schedule(self) -> None:
-        relayed = not self._fanout.roster.cluster_id  # otherwise custodians read notices in the ledger
-        connected = [link for link in self._fanout.links.values() if link.connected and relayed]
-        await asyncio.gather(
-            *(self._attempt(("notices", link.id), partial(self.notices.relay, link)) for link in connected)
-        )
         epochs = await self._ceremonies.keys()
         newest = {each.key_id: each.epoch for each in reversed(epochs)}
         drilled = await self._spared()

@@ -8,8 +8,8 @@ The coordinator verifies the signatures on the certificate. It verifies those on
 to name the custodian at fault.
 
 If the ceremony stops before the certificate is complete, it is cancelled everywhere. After that it can't be cancelled,
-because a custodian may have made the epoch active already. If the ledger decides, custodians activate the epoch when
-they read the decision, and *activate* only finds out which of them have.
+because a custodian may have made the epoch active already. Custodians activate the epoch when they read the ledger's
+decision, and *activate* only finds out which of them have.
 """
 
 from __future__ import annotations
@@ -141,18 +141,18 @@ class Making(Driver):
             return answer
 
         try:
-            if self.roster.cluster_id:
-                self.acted_on = activated
-                async with self.precedence.step():
-                    await self.decide(
-                        certificate, "it was cancelled, the key has a newer epoch, or the roster has changed"
-                    )
+            self.acted_on = activated
+            await self._have_decided(certificate)
             return await self.ask(
                 Step.ACTIVATE, signers, activate, enough=self.plan.quorum.is_qualified, yields=not first
             )
         finally:
             for task in first.values():
                 task.cancel()
+
+    async def _have_decided(self, certificate: bytes) -> None:
+        async with self.precedence.step():
+            await self.decide(certificate, "it was cancelled, the key has a newer epoch, or the roster has changed")
 
     def _pass_statements_on(self, certificate: bytes, asked: StepAnswers, total: int) -> None:
         """The operator's client verifies them while the end is stored."""
@@ -168,12 +168,14 @@ class Making(Driver):
         return phase(self.plan.kind, step).attempt
 
     def _late(self, asked: StepAnswers) -> dict[str, str]:
-        """The custodians that have not activated the epoch, each with its cause. The others must be a quorum,
-        unless the epoch was decided under an earlier roster: the successors of its signers can never activate it."""
-        needs_quorum = not self.roster.cluster_id or self.plan.roster_digest == self.roster.digest
-        if needs_quorum and asked.errors and not self.plan.quorum.is_qualified(asked.answers):
+        """The custodians that have not activated the epoch, each with its cause. The others must be a quorum."""
+        if self._needs_quorum() and asked.errors and not self.plan.quorum.is_qualified(asked.answers):
             raise stopped(Step.ACTIVATE, asked.errors)
         return {name: f"{error.reason}: {error.message}" for name, error in asked.errors.items()}
+
+    def _needs_quorum(self) -> bool:
+        """If the epoch was decided under an earlier roster, the successors of its signers can never activate it."""
+        return self.plan.roster_digest == self.roster.digest
 
     async def _agree(self) -> tuple[bytes, EpochCertificate]:
         """Take the steps up to the complete certificate. Returns its envelope, signed by all participants, and
@@ -189,8 +191,7 @@ class Making(Driver):
             raise
 
     def _distant(self, names: Collection[str]) -> Link | None:
-        """Custodians of releases 0.1 and 0.2 take no calls ahead."""
-        return distant(self.links, names) if self.roster.cluster_id else None
+        return distant(self.links, names)
 
     async def _propose_and_share(self, carried: list[_Carried]) -> tuple[dict[str, pb.ShareResponse], dict[str, str]]:
         """The answers to *share*, and the digests of the ceremony keys."""

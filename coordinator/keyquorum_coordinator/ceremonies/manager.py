@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import ClassVar, Final
 
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
@@ -38,6 +38,7 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
+from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Ceremonies", "CeremonyProgress", "KeyEpoch", "Spared", "StoredCeremony", "nothing_spared"]
@@ -50,13 +51,6 @@ _LONG_RETENTION = 3600  # seconds
 _OVERTAKEN_PAUSE = 0.5
 _NOTICEABLE = 0.2  # seconds
 _RUNNING: Final = tuple(step for step in Step if step not in ENDED)
-_DRIVERS: Final[Mapping[Kind, type[Driver]]] = {
-    Kind.GENERATE: Making,
-    Kind.ROTATE: Making,
-    Kind.REPAIR: Rebuilding,
-    Kind.REPLACE: Rebuilding,
-    Kind.DESTROY: Destroying,
-}
 
 _BEGUN: Final = "SELECT plan, step, certificate, error FROM ceremonies WHERE ceremony_id = ?"
 _BEGIN: Final = """
@@ -146,8 +140,15 @@ class Ceremonies:
     ``clock`` returns unix seconds. ``on_end`` is called after a ceremony has ended and its leaf is in the outbox. It is
     told whether a repair or erasure may be due now.
 
-    ``spared`` returns the keys whose ceremonies are not resumed now, because a drill rehearses that. ``changes`` is
-    needed if the ledger decides."""
+    ``spared`` returns the keys whose ceremonies are not resumed now, because a drill rehearses that."""
+
+    DRIVERS: ClassVar[Mapping[Kind, type[Driver]]] = {
+        Kind.GENERATE: Making,
+        Kind.ROTATE: Making,
+        Kind.REPAIR: Rebuilding,
+        Kind.REPLACE: Rebuilding,
+        Kind.DESTROY: Destroying,
+    }
 
     def __init__(
         self,
@@ -157,7 +158,7 @@ class Ceremonies:
         clock: Callable[[], float] = time.time,
         on_end: Callable[[bool], None] = lambda leaves_work: None,
         spared: Spared = nothing_spared,
-        changes: Changes | None = None,
+        changes: Changes,
     ) -> None:
         self.changes = changes
         self._spared = spared
@@ -340,7 +341,9 @@ class Ceremonies:
                 run.error = error
             await asyncio.gather(run.task, return_exceptions=True)
         plan = _stored_plan(row.plan)
-        driver = _DRIVERS[kind](self._database, self._fanout, plan, row.plan, lambda _: None, self._clock)
+        driver = self.DRIVERS[kind](
+            self._database, self._fanout, plan, row.plan, lambda _: None, self._clock, self.changes
+        )
         await driver.cancel(error)
         self._on_end(True)
         found = await self._database.read(lambda session: _record(session, ceremony_id))
@@ -370,11 +373,14 @@ class Ceremonies:
 
     def _open_plan(self, envelope: bytes) -> OrderedPlan:
         roster = self._fanout.roster
-        operators = roster.operator_identities()
-        ordered = open_plan(envelope, operators, roster.operator_threshold, by_ledger=bool(roster.cluster_id))
+        ordered = self._open_signed(envelope, roster)
         quorum = self._fanout.quorum if ordered.plan.kind in MAKING else ordered.plan.quorum
         check_plan(ordered.plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=quorum)
         return ordered
+
+    @staticmethod
+    def _open_signed(envelope: bytes, roster: Roster) -> OrderedPlan:
+        return open_plan(envelope, roster.operator_identities(), roster.operator_threshold, by_ledger=True)
 
     def _check_same(self, plan: CeremonyPlan, known: bytes) -> None:
         # Compare payloads, not envelopes: signatures are randomised.
@@ -415,7 +421,7 @@ class Ceremonies:
         return run
 
     async def _drive(self, plan: CeremonyPlan, run: _Run, *, new: bool) -> None:
-        make = _DRIVERS[plan.kind]
+        make = self.DRIVERS[plan.kind]
         log = _log.bind(ceremony=plan.ceremony_id, kind=str(plan.kind), key=plan.key_id, epoch=plan.epoch)
         try:
             # It may have ended since ``resume`` saw it running.

@@ -4,8 +4,7 @@ Custodians verify and apply the document themselves, with or without this coordi
 the same way. One transaction stores the document with the effects of its new entries: jobs end, workers enter or leave
 quarantine, and the ledger's outbox gets leaves. Other transactions wait for it, so everything that takes long is
 computed before. The document then enters the ledger like every other change; a background task sees to that after a
-failure or restart. Under a roster without a cluster id, this task gives the document to each custodian that has an
-older one, until all have it.
+failure or restart.
 """
 
 from __future__ import annotations
@@ -33,7 +32,6 @@ from keyquorum_coordinator.ledger.contents import unpadded
 from keyquorum_coordinator.ledger.heirs import Heirs
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.teams import Teams
-from keyquorum_coordinator.legacy.revocation_relay import RevocationRelay
 from keyquorum_coordinator.storage.database import BulletinRow, Database, OutboxRow, ReleaseRow
 from keyquorum_coordinator.storage.plain import look_up, within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
@@ -79,6 +77,7 @@ class Withdrawals:
         self,
         database: Database,
         fanout: Fanout,
+        heirs: Heirs,
         jobs: JobStore,
         roster: Roster,
         changes: Changes,
@@ -88,11 +87,12 @@ class Withdrawals:
         on_leaf: Callable[[], None] = lambda: None,
     ) -> None:
         self._database = database
+        self._fanout = fanout
         self._jobs = jobs
         self._roster = roster
         self._changes = changes
         self.authority = authority
-        self.heirs = Heirs(authority, changes, fanout)
+        self.heirs = heirs
         self.teams = Teams(authority, database, self.heirs, changes.contents)
         self._entered = ""
         self._unusable = ""
@@ -100,9 +100,8 @@ class Withdrawals:
         self._clock = clock
         self._on_leaf = on_leaf
         self._kept = self._offered = _Search(NOTHING)
-        self._relay = RevocationRelay(fanout)
         self._waking = asyncio.Event()
-        self.problems = self._relay.problems
+        self.problems: dict[str, str] = {}
         """For each custodian that did not take the current document: the reason."""
 
     # -- the document -------------------------------------------------------------------------------------------------
@@ -157,11 +156,13 @@ class Withdrawals:
                 next_step="Give the file to each custodian's admin, who runs `keyquorum-custodian install FILE`",
             )
         bulletin, revocations = await asyncio.to_thread(self.verified, envelope)
-        if self._roster.cluster_id:
-            await self.relay_once()  # the ledger must get the predecessor first
-            # After a restore, one operator could send a replaced or void list. A void one would block all later lists.
-            await self._follow_ledger(bulletin)
+        await self._require_next(bulletin)
         return await self._apply(bulletin, revocations, envelope)
+
+    async def _require_next(self, offered: Bulletin) -> None:
+        await self.relay_once()  # the ledger must get the predecessor first
+        # After a restore, one operator could send a replaced or void list. A void one would block all later lists.
+        await self._follow_ledger(offered)
 
     async def _follow_ledger(self, offered: Bulletin | None = None, *, sure: bool = False) -> None:
         """Take the ledger's list, if it has a higher version than the stored one. Raises ``ROLLBACK`` if ``offered``
@@ -308,9 +309,6 @@ class Withdrawals:
         """Check the signed order to delete something of this owner. Its heir can sign it too, and so can the identity
         that has its name now, or a member who may store. Raises as
         :meth:`Deletion.signer_of` and :meth:`check_signer`."""
-        if not self._roster.cluster_id:  # clients of release 0.2 sign nothing
-            await self.check_owner(owner)
-            return
         cluster_id, now = self._roster.cluster_id, int(self._clock())
         signer = await asyncio.to_thread(Deletion.signer_of, order, cluster_id, kind, subject, now)
         # A restored coordinator can lack the change that has retired or revoked the signer.
@@ -345,7 +343,7 @@ class Withdrawals:
     # -- handing it on ------------------------------------------------------------------------------------------------
 
     async def relay(self) -> None:
-        """Give the document to every custodian that has an older one. Runs until it is cancelled."""
+        """Pass each new document on, and take the ledger's. Runs until it is cancelled."""
         while True:
             self._waking.clear()
             try:
@@ -360,18 +358,12 @@ class Withdrawals:
                 continue
 
     async def relay_once(self) -> None:
-        """Enter the document in the ledger, or offer it once to each custodian that does not have it. Raises
-        ``STORAGE``, and the errors of :meth:`Changes.enter`."""
+        """Enter the document in the ledger. Raises ``STORAGE``, and the errors of :meth:`Changes.enter`."""
         row = await self._database.read(_version)
-        if row is None:
-            return
-        version, digest = row
-        if self._roster.cluster_id:
-            await self._enter(digest)
-        else:
-            await self._relay.offer(version, digest, self.document)
+        if row is not None:
+            await self._pass_on(*row)
 
-    async def _enter(self, digest: str) -> None:
+    async def _pass_on(self, version: int, digest: str) -> None:
         if digest == self._entered:
             return
         envelope, present = await self._database.read(lambda session: (_envelope(session), self.current(session)))

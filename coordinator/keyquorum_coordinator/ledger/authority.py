@@ -35,9 +35,9 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["POSITION", "Authority", "Stated", "TopicTable"]
+__all__ = ["Authority", "Stated", "TopicTable"]
 
-POSITION: Final = "ledger"
+_POSITION: Final = "ledger"
 _LEAVES: Final = 1024
 _CHANGES: Final = 16
 """In one transaction. Other transactions wait while their signatures are verified."""
@@ -138,8 +138,6 @@ class Authority:
         """Rises whenever an answer may have changed."""
 
     async def newest(self, topic: Topic, *, sure: bool = False) -> Stated | None:
-        if not self._cluster_id:
-            return None
         await self.current(sure=sure)
         known = self._known
         tag = topic.tag
@@ -161,8 +159,6 @@ class Authority:
     async def current(self, *, sure: bool = False, everyones: bool = False) -> None:
         """Return when all changes are applied that the ledger had before the call. Without ``sure`` or ``everyones``,
         those that another coordinator has entered in the last seconds can be missing."""
-        if not self._cluster_id:
-            return
         if sure:
             await self._sequencer.require_writable()
         if (sure or everyones) and self._sequencer.problem is None:
@@ -183,9 +179,14 @@ class Authority:
         except TimeoutError:
             raise _still_reading() from None
 
+    async def stored_position(self) -> int | None:
+        """The number of leaves that the database has applied. None if the ledger has no changes."""
+        position = await self._database.read(_position)
+        return 0 if position is None else position[0]
+
     async def run(self) -> None:
         """Follow the ledger, also what other coordinators write. Runs until it is cancelled."""
-        while self._cluster_id:
+        while True:
             try:
                 await self._sequencer.published()
                 await self._follower()
@@ -268,7 +269,7 @@ class Authority:
 
     def _apply(self, found: Sequence[_Found], end: int, source: str, session: Session) -> bool:
         """Returns false, and changes nothing, if the database has gone back."""
-        position = session.get(PositionRow, POSITION) or PositionRow(name=POSITION, number=0, source="", time=0)
+        position = session.get(PositionRow, _POSITION) or PositionRow(name=_POSITION, number=0, source="", time=0)
         if position.number < self._stored:
             return False
         if position.number >= end:  # another coordinator was faster
@@ -302,7 +303,7 @@ def _stated(tag: str, database: Statements) -> Stated | None:
 
 
 def _position(session: Session) -> tuple[int, str] | None:
-    row = session.get(PositionRow, POSITION)
+    row = session.get(PositionRow, _POSITION)
     return None if row is None else (row.number, row.source)
 
 
@@ -310,7 +311,7 @@ def _begin_again(position: tuple[int, str] | None, session: Session) -> None:
     if _position(session) == position:  # otherwise another coordinator has begun
         session.execute(delete(TopicRow))
         session.execute(delete(ValidChangeRow))
-        session.execute(delete(PositionRow).filter_by(name=POSITION))
+        session.execute(delete(PositionRow).filter_by(name=_POSITION))
 
 
 def _still_reading() -> UnavailableError:

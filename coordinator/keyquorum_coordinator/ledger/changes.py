@@ -28,7 +28,7 @@ from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import MAX_ATTACHED, Question, Statement
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, failure
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
@@ -70,13 +70,11 @@ class Changes:
         self._rosters_valid = False
 
     def require_deciding(self) -> None:
-        """Raises :class:`RefusedError` (``ROSTER``) unless the roster lets the ledger decide."""
-        if not self._fanout.roster.cluster_id:
-            raise RefusedError(
-                Reason.ROSTER,
-                "the coordinator's roster names no oldest release",
-                next_step="Ask the coordinator's admin to install the newest roster.",
-            )
+        """Raises :class:`RefusedError` (``ROSTER``) if the ledger has no changes (``legacy.ledger``)."""
+
+    async def later_rosters(self, version: int) -> dict[str, bytes]:
+        """See :meth:`Contents.rosters`."""
+        return await self.contents.rosters(version)
 
     async def append(self, content: bytes, *, stored: bool = False) -> None:
         """Store a change, unless the caller has just ``stored`` it. Append its leaf, unless the ledger has it. Raises
@@ -254,7 +252,7 @@ class Changes:
     async def run(self, database: Database, roster_envelope: bytes) -> None:
         """Enter the rosters, and then what custodians offer. Runs until it is cancelled."""
         entered = False
-        while self._fanout.roster.cluster_id:
+        while True:
             await self._sequencer.writable()
             try:
                 if not entered:

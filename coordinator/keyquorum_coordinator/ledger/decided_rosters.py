@@ -30,7 +30,7 @@ class DecidedRosters:
 
     async def statement_of(self, custodian: str) -> bytes | None:
         """The last statement of this custodian, NOT VERIFIED."""
-        if not self._roster.cluster_id or custodian not in self._roster.quorum_of().ids:
+        if custodian not in self._roster.quorum_of().ids:
             return None
         async with self._asking:
             if time.monotonic() >= self._next:

@@ -23,7 +23,7 @@ async def enter_folder(folder: Path, roster: Roster, changes: Changes) -> None:
     """Enter each ``*.json`` that enough operators signed, when it appears or changes. Runs until it is cancelled."""
     seen: dict[Path, Stamp | None] = {}
     said: dict[Path, str] = {}
-    while roster.cluster_id:
+    while True:
         for path, stamp in await asyncio.to_thread(_stamps, folder):
             if stamp is not None and seen.get(path) == stamp:
                 continue

@@ -6,7 +6,6 @@ import asyncio
 import secrets
 from typing import NamedTuple
 
-from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_core.changes.statement import LOSS, Question, read_loss
@@ -26,10 +25,9 @@ class Holder(NamedTuple):
 class Heirs:
     """Transfers are in the ledger, and ``sure`` is as for :class:`Authority`. Who has a name, only custodians know."""
 
-    def __init__(self, authority: Authority, changes: Changes, fanout: Fanout) -> None:
+    def __init__(self, authority: Authority, changes: Changes) -> None:
         self._authority = authority
         self._changes = changes
-        self._fanout = fanout
 
     async def of_name(self, name: str, *, sure: bool = False) -> Step | None:
         """The last of the transfers that lead to the owner that controls this name. None if there is none."""
@@ -46,10 +44,12 @@ class Heirs:
         """Whether a quorum knows this identity under this name now. Raises ``NO_QUORUM``."""
         return fingerprint == (await self.holder_of(name)).fingerprint
 
+    async def is_stranger(self, name: str, fingerprint: str) -> bool:
+        """Whether this identity must be refused under this name. Raises ``NO_QUORUM``."""
+        return not await self.has_name(name, fingerprint)
+
     async def holder_of(self, name: str) -> Holder:
         """What a quorum states about this name now. Raises ``NO_QUORUM``."""
-        if not self._fanout.roster.cluster_id:  # custodians state nothing
-            return Holder(None)
         question = Question(secrets.token_hex(16), (LOSS.tag,), owner=name)
         statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
         try:

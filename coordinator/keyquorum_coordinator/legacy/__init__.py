@@ -1,5 +1,9 @@
 """What the coordinator needs only for releases 0.1 to 0.3.
 
+- ``protocol``: chooses the next four in a cluster without an oldest release
+- ``ledger``: a ledger that has no changes
+- ``ceremonies``: ceremonies that wait for no decision
+- ``api``: what callers do not get
 - ``revocation_relay``: gives the operators' revocations to each custodian
 - ``grant_revocations``: collects receipts for an owner's revocation
 - ``header_copies``: enters the copies of rewrapped headers that release 0.3 has left in the store

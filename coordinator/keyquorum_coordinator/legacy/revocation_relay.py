@@ -3,39 +3,46 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from functools import cached_property
 from typing import Final
 
 import grpc.aio
 
 from keyquorum_coordinator.custodians.bounds import clamp
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["RevocationRelay"]
+__all__ = ["OlderWithdrawals"]
 
 _CALL_SECONDS: Final = 5.0
 
 _log = logger()
 
 
-class RevocationRelay:
-    """``problems`` has the reason for each custodian that did not take the current document."""
+class OlderWithdrawals(Withdrawals):
+    @cached_property
+    def _turns(self) -> dict[str, asyncio.Lock]:
+        return {name: asyncio.Lock() for name in self._fanout.links}
 
-    def __init__(self, fanout: Fanout) -> None:
-        self._fanout = fanout
-        self._turns = {name: asyncio.Lock() for name in fanout.links}
-        self.problems: dict[str, str] = {}
+    async def check_deletion(self, order: bytes, kind: str, subject: str, peer: Peer, owner: PublicIdentity) -> None:
+        """Clients of release 0.2 sign nothing."""
+        await self.check_owner(owner)
 
-    async def offer(self, version: int, digest: str, document: Callable[[], Awaitable[bytes]]) -> None:
+    async def _require_next(self, offered: Bulletin) -> None:
+        """The ledger has no list to compare it with."""
+
+    async def _pass_on(self, version: int, digest: str) -> None:
         """Offer the document once to each custodian that does not have it. It is read only if one needs it."""
         links = [link for link in self._fanout.links.values() if link.revocations != (version, digest)]
         if links:
-            envelope = await document()
+            envelope = await self.document()
             await asyncio.gather(*(self._give_once(link, version, digest, envelope) for link in links))
         for link in self._fanout.links.values():
             if link.revocations == (version, digest):

@@ -11,7 +11,6 @@ from typing import Final
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ledger import authority
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.legacy.header_copies import adopt_header_copies
@@ -64,7 +63,7 @@ class CatchingUp:
         records: Records,
         checks: RecordChecks,
         sequencer: Sequencer,
-        followed: Authority,
+        authority: Authority,
         *,
         clock: Callable[[], float] = time.time,
         on_change: Callable[[], None] = lambda: None,
@@ -74,7 +73,7 @@ class CatchingUp:
         self._records = records
         self._checks = checks
         self._sequencer = sequencer
-        self._authority = followed
+        self._authority = authority
         self._clock = clock
         self._on_change = on_change
         self._caught_up = asyncio.Event()
@@ -88,8 +87,7 @@ class CatchingUp:
 
     async def note_position(self) -> None:
         """Call this before the ledger is followed."""
-        if self._records.cluster_id:  # otherwise the ledger has no changes
-            self._first_leaf = await self._database.read(partial(_position, authority.POSITION))
+        self._first_leaf = await self._authority.stored_position()
 
     async def admit(self, method: str) -> None:
         """Wait a moment if an old database would answer this call wrongly. Raises :class:`UnavailableError` if it still
@@ -269,10 +267,6 @@ class CatchingUp:
             for what in await self._database.write(find) if changes or jobs else ():
                 _log.error("rebuild.lost", what=what)
         self._first_leaf = None
-
-
-def _position(name: str, session: Session) -> int:
-    return session.scalar(select(PositionRow.number).filter_by(name=name)) or 0
 
 
 def _highest_number(session: Session) -> int:

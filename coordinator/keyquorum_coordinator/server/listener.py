@@ -31,7 +31,6 @@ from keyquorum_coordinator.api.services import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
-from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
 from keyquorum_coordinator.drills.service import DrillsService
 from keyquorum_coordinator.server.former_operators import require_not_removed
@@ -171,8 +170,7 @@ def _require_newest_ledger(parts: Parts, method: str) -> None:
 
 async def _check_epoch(parts: Parts, header: DataSetHeader) -> None:
     """Raises ``KEY_STATE`` if the header's epoch is erased, even if the database lacks that, and ``NO_QUORUM``."""
-    is_erased = LostEpochs(parts.fanout, parts.changes).is_erased
-    if parts.fanout.roster.cluster_id and await is_erased(header.key_id, header.epoch):
+    if await parts.lost_epochs.is_erased(header.key_id, header.epoch):
         raise StateError(Reason.KEY_STATE, f"key {header.key_id} epoch {header.epoch} was destroyed")
 
 

@@ -12,12 +12,8 @@ from grpc_health.v1 import health, health_pb2
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.certificates import Callers
-from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.outlook import OutlookAsker
-from keyquorum_coordinator.api.requests.jobs import JobRequests
-from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CoordinatorConfig, Trust
 from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.clock import QuorumClock
@@ -33,7 +29,6 @@ from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import Releases
 from keyquorum_coordinator.jobs.releasing.subjects import Subjects
 from keyquorum_coordinator.jobs.retention import Retention
-from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.storage_health import ARTIFACTS, DATABASE, StorageHealth
 from keyquorum_coordinator.jobs.stored.store import JobStore
@@ -41,10 +36,7 @@ from keyquorum_coordinator.jobs.telemetry import TelemetryStore
 from keyquorum_coordinator.keys.epochs import KnownEpochs
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.keys.sealing_keys import SealingKeys
-from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
 from keyquorum_coordinator.ledger.http import LedgerReader
 from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
@@ -56,6 +48,7 @@ from keyquorum_coordinator.ledger.team_ends import TeamEnds
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
+from keyquorum_coordinator.legacy.protocol import protocol_of
 from keyquorum_coordinator.metrics import Metrics
 from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
@@ -87,6 +80,7 @@ class Parts:
     ) -> None:
         self.config = config
         self.trust = trust
+        self.protocol = protocol = protocol_of(trust.roster)
         self.metrics = Metrics()
         self.is_clock_corrected = clock is None
         self.clock = clock = QuorumClock(clock or time.time)
@@ -137,7 +131,7 @@ class Parts:
         )
         for link in self.fanout.links.values():  # a new or returning custodian needs the ledger at once
             link.on_stream = self.witnesses.poke
-        self.changes = Changes(self.sequencer, self.witnesses, self.fanout, contents, clock)
+        self.changes = protocol.changes(self.sequencer, self.witnesses, self.fanout, contents, clock)
         self.confirmation = Confirmation(
             log,
             self.sequencer,
@@ -148,7 +142,9 @@ class Parts:
             keep=partial(keep_newest, config.directory),
             is_from_backup=is_from_backup(config.directory),
         )
-        self.ledger_reader = LedgerReader(self.sequencer, self.cosignatures, DecidedRosters(self.changes, trust.roster))
+        self.ledger_reader = LedgerReader(
+            self.sequencer, self.cosignatures, protocol.decided_rosters(self.changes, trust.roster)
+        )
         self.independent = IndependentWitnesses(
             trust.roster.independent,
             self.sequencer,
@@ -172,10 +168,13 @@ class Parts:
             on_entry=self.metrics.quarantined.inc,
             on_leaf=self.outbox.wake,
         )
-        self.authority = Authority(self.database, self.sequencer, self.changes, trust.roster.cluster_id, ended.follow)
-        self.withdrawals = Withdrawals(
+        self.authority = protocol.authority(
+            self.database, self.sequencer, self.changes, trust.roster.cluster_id, ended.follow
+        )
+        self.withdrawals = protocol.withdrawals(
             self.database,
             self.fanout,
+            protocol.heirs(self.authority, self.changes),
             self.jobs,
             trust.roster,
             self.changes,
@@ -203,7 +202,7 @@ class Parts:
         self.collateral = CollateralService(self.database, self.fanout, self.metrics.registry, clock)
         self.callers = Callers(config, clock)
         self.certificates = CertificateWatch(config, trust, self.callers, self.metrics.certificate_expires, clock)
-        self.ceremonies = Ceremonies(
+        self.ceremonies = protocol.ceremonies(
             self.database,
             self.fanout,
             clock=clock,
@@ -211,7 +210,10 @@ class Parts:
             spared=self._drilled,
             changes=self.changes,
         )
-        self.tending = Tending(self.database, self.fanout, self.ceremonies, clock=clock, spared=self._not_due)
+        self.lost_epochs = protocol.lost_epochs(self.fanout, self.changes)
+        self.tending = protocol.tending(
+            self.database, self.fanout, self.ceremonies, self.lost_epochs, clock=clock, spared=self._not_due
+        )
         self.certified = CertifiedEpochs(self.database)
         self.sealing_keys = SealingKeys(self.database, self.fanout, trust.roster_envelope, clock)
         self.drills = Drills(
@@ -234,7 +236,7 @@ class Parts:
                 clock=clock,
             )
         )
-        self.status_reporter = StatusReporter(
+        self.status_reporter = protocol.status_reporter(
             self.fanout,
             self.ceremonies,
             self.certified,
@@ -261,7 +263,7 @@ class Parts:
             clock=clock,
             on_release=self.metrics.released,
         )
-        self.job_requests = JobRequests(
+        self.job_requests = protocol.job_requests(
             jobs=self.jobs,
             artifacts=self.artifacts,
             records=self.records,

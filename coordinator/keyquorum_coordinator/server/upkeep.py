@@ -11,7 +11,6 @@ from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.drills.schedule import Schedule
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.ledger.announcements import Announcements
-from keyquorum_coordinator.ledger.folder import enter_folder
 from keyquorum_coordinator.ledger.restoring.succeeding import begin_as_successor
 from keyquorum_coordinator.server.parts import Parts
 from keyquorum_core.errors import KeyquorumError
@@ -31,6 +30,7 @@ _log = logger()
 
 def loops(parts: Parts) -> list[Coroutine[None, None, None]]:
     """Each runs until it is cancelled."""
+    bulletins = parts.config.path(parts.config.bulletins)
     return [
         keep_running(_open_ledger, parts),
         keep_running(parts.clock.run, parts.fanout),
@@ -52,7 +52,7 @@ def loops(parts: Parts) -> list[Coroutine[None, None, None]]:
         keep_running(_measure, parts),
         keep_running(_look_ahead, parts),
         keep_running(parts.withdrawals.relay),
-        keep_running(enter_folder, parts.config.path(parts.config.bulletins), parts.fanout.roster, parts.changes),
+        keep_running(parts.protocol.enter_folder, bulletins, parts.fanout.roster, parts.changes),
         keep_running(parts.sealing_keys.forever),
         keep_running(_resume, parts),
     ]

@@ -5,7 +5,6 @@ See docs/guides/owner/services.md.
 - ``settings``: reads agent.toml
 - ``session``: a service from its first lease to its end
 - ``leasing``: verifies the service, and asks the custodians
-- ``standing``: asks the present custodians about a service of an earlier quorum rule
 - ``contents``: decrypts secrets, code and data sets
 - ``packages``: installs the service's wheels
 - ``trial``: runs a service's command without a cluster

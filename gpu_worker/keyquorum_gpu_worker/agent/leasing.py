@@ -15,15 +15,15 @@ from keyquorum_core.job.manifest import Manifest, job_id, open_manifest, peek_ma
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker.agent.standing import require_standing
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.coordinator.connection import Link
-from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
+from keyquorum_gpu_worker.coordinator.documents import rules_of
 from keyquorum_gpu_worker.coordinator.key_release import gather
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import QuorumLease, boottime
+from keyquorum_gpu_worker.legacy.protocol import protocol_of
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
 from keyquorum_protos.v1.sealing_pb2 import GetJobDataRequest
@@ -101,7 +101,7 @@ class Leasing:
         parts = Parts(inputs, gives_key=True)
         if tuple(each.digest for each in parts.headers[1:]) != manifest.options.data_sets:
             raise RefusedError(Reason.DIGEST, "the coordinator sent headers of other data sets than the service names")
-        await confirm(link, self._rules, roster)
+        await protocol_of(roster).confirm(link, self._rules, roster)
         answers = Answers(
             self.binding,
             roster,
@@ -127,9 +127,9 @@ class Leasing:
             said=partial(self._say_why, answers),
         )
         self._same_keys.setdefault(service_id, SameKeys()).require(parts)
-        # A quorum of the epoch's rule need not have an honest member any more. Release 0.2 makes no statements.
-        if roster.cluster_id and not roster.quorum_of().is_qualified(found.used):
-            await require_standing(link, roster, manifest, self.binding.subject)
+        # A quorum of the epoch's rule need not have an honest member any more.
+        if not roster.quorum_of().is_qualified(found.used):
+            await protocol_of(roster).require_standing(link, roster, manifest, self.binding.subject)
         # The coordinator could delay the release until the roster has ended, and answer with its stolen keys.
         self._rosters.require_not_ended()
         seconds = min(answers.lease().seconds, manifest.service.lease_seconds)

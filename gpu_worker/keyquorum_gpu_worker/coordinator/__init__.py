@@ -3,6 +3,7 @@
 - ``connection``: the connection, which retries broken calls
 - ``documents``: verifies a job's documents
 - ``epochs``: verifies the certificate of a job's epoch
+- ``standing``: asks the present custodians about a service of an earlier quorum rule
 - ``rosters``: follows newer rosters
 - ``collateral``: gets the vendors' certificates and lists for the evidence
 - ``key_release``: gets a job's key from the custodians

@@ -47,20 +47,16 @@ def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> Ep
     ``EPOCH``), and :class:`UnavailableError` if the certificate is missing.
     """
     job = to_verify(claimed)
+    # The coordinator could hide another rule, so that honest answers look wrong.
     if not job.certificate:
-        # The coordinator could hide another rule, so that honest answers look wrong. Only release 0.1 may send none.
-        if roster.cluster_id:
-            message = f"the coordinator sent no certificate for epoch {manifest.epoch} of key {manifest.key_id}"
-            raise UnavailableError(Reason.UNAVAILABLE, message, next_step="If this repeats, tell the operators.")
-        return EpochRules(roster.quorum_of())
+        message = f"the coordinator sent no certificate for epoch {manifest.epoch} of key {manifest.key_id}"
+        raise UnavailableError(Reason.UNAVAILABLE, message, next_step="If this repeats, tell the operators.")
     known = {roster.digest: roster, **earlier_rosters(roster, list(job.rosters)[:MAX_EARLIER])}
     certificate = peek_certificate(job.certificate)
     plan, then = certificate.plan, known.get(certificate.plan.roster_digest)
     # The epoch of a newer roster can be used if it has the same rule.
     if then is not None or plan.quorum != roster.quorum_of():
         open_certificate(job.certificate, list(known.values()))
-    elif not roster.cluster_id:
-        return EpochRules(roster.quorum_of())
     if (plan.key_id, plan.epoch) != (manifest.key_id, manifest.epoch):
         raise RefusedError(
             Reason.EPOCH,
@@ -77,8 +73,7 @@ async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: fl
     epoch and roster. Raises :class:`UnavailableError` (``NO_QUORUM``) after ``patience`` seconds, or (``UNAVAILABLE``)
     if the rule has changed since the work began without a certificate."""
     epoch, then = rules.epoch, rules.signed_under
-    # Without a cluster id, custodians may be of release 0.2, which makes no statements.
-    if not roster.cluster_id or (then is not None and same_committee(then, roster)):
+    if then is not None and same_committee(then, roster):
         return
     if epoch is None:
         # Without a certificate, those who answer choose the lease. They could all be corrupt today.

@@ -18,13 +18,12 @@ import pytest
 from sqlalchemy import select
 
 from keyquorum_coordinator.ceremonies import driver, make
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.storage.database import CeremonyRow, Database, KeyRow, OutboxRow, StaleRow
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.derivation import root
 from keyquorum_core.errors import KeyquorumError
 from tests.support.custodian import THREE, Committee, build_committee
-from tests.support.direct import DirectFanout, DirectLink, end_of
+from tests.support.direct import DirectFanout, DirectLink, ceremonies_of, end_of
 from tests.support.fuses import Death, Fuse
 from tests.support.scenes.ceremony_kinds import LOST, STAGES, ApprovingLink, coordinator_database
 
@@ -97,7 +96,7 @@ async def killed(
     asyncio.get_running_loop().set_exception_handler(_unless_death)
     database = coordinator_database(committee, database_file)
     database.fuse = at_write
-    ceremonies = Ceremonies(database, DirectFanout(committee, link))  # type: ignore[arg-type]
+    ceremonies = ceremonies_of(database, DirectFanout(committee, link))  # type: ignore[arg-type]
     try:
         async for _ in ceremonies.run(plan):
             pass
@@ -117,7 +116,7 @@ def _unless_death(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> N
 async def started_again(committee: Committee, database_file: Path, plan: bytes) -> Database:
     """Resume like `serve` does. Then repeat the call, like a caller whose call was interrupted."""
     database: Database = coordinator_database(committee, database_file)
-    ceremonies = Ceremonies(database, DirectFanout(committee, ApprovingLink))  # type: ignore[arg-type]
+    ceremonies = ceremonies_of(database, DirectFanout(committee, ApprovingLink))  # type: ignore[arg-type]
     await ceremonies.resume()
     assert (await end_of(ceremonies, plan)).step == "done"
     await ceremonies.close()

@@ -24,7 +24,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.ceremonies import Make, Rebuild, derived, derived_by_holders, refused
 from tests.support.custodian import THREE, Committee, build_committee
-from tests.support.direct import DirectFanout, MortalDatabase, end_of
+from tests.support.direct import DirectFanout, MortalDatabase, ceremonies_of, end_of
 from tests.support.faults.ceremony_lies import IMPOSSIBLE, LIES, cells
 from tests.support.faults.ceremony_twins import LIAR, VICTIM, Behaviour, Lie, Phase, Twin, links_with
 from tests.support.scenes.ceremony_kinds import LOST, STAGES, Ordered, coordinator_database
@@ -65,7 +65,7 @@ class Scene:
     database: MortalDatabase
 
     def ceremonies(self, twin: Twin | None = None) -> Ceremonies:
-        return Ceremonies(self.database, DirectFanout(self.committee, links_with(twin)))  # type: ignore[arg-type]
+        return ceremonies_of(self.database, DirectFanout(self.committee, links_with(twin)))  # type: ignore[arg-type]
 
 
 @pytest.fixture

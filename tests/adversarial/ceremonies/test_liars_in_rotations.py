@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_core.ceremony import make as ceremony
 from keyquorum_core.ceremony.make import COMMITMENTS_TYPE, PARTS_TYPE
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE
@@ -19,7 +18,7 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.ceremonies import Make, free_epoch, refused
 from tests.support.custodian import build_committee, new_roster
 from tests.support.data_sets import FIVE
-from tests.support.direct import DirectFanout, end_of
+from tests.support.direct import DirectFanout, ceremonies_of, end_of
 from tests.support.faults.ceremony_lies import cells
 from tests.support.faults.ceremony_twins import LIAR, Behaviour, Phase, Twin, links_with
 from tests.support.scenes.ceremony_kinds import coordinator_database
@@ -123,7 +122,7 @@ async def test_a_custodian_that_lies_is_named(committee, tmp_path, step):
             make = Make.rotate(committee, "key-1", epoch=free_epoch(committee, "key-1"))
             fanout = DirectFanout(committee, links_with(Twin(committee, make.plan, phase, lie)))
             with pytest.raises(KeyquorumError) as caught:
-                await end_of(Ceremonies(database, fanout), make.envelope)
+                await end_of(ceremonies_of(database, fanout), make.envelope)
             error = caught.value
             assert LIAR in error.message, (name, error)
     finally:
@@ -154,7 +153,7 @@ async def test_a_wrong_key_does_not_make_others_look_unavailable(five, tmp_path,
     del fanout.links[OTHER]
     try:
         with pytest.raises(KeyquorumError) as caught:
-            await end_of(Ceremonies(database, fanout), make.envelope)
+            await end_of(ceremonies_of(database, fanout), make.envelope)
     finally:
         database.close()
     assert caught.value.details["custodian"] == LIAR, caught.value.message
@@ -168,7 +167,7 @@ async def rotation_with(committee, tmp_path, link, away=()):
     for name in away:
         del fanout.links[name]
     try:
-        return await end_of(Ceremonies(database, fanout), make.envelope)
+        return await end_of(ceremonies_of(database, fanout), make.envelope)
     finally:
         database.close()
 

@@ -14,13 +14,12 @@ import pytest
 from sqlalchemy import select
 
 from keyquorum_coordinator.ceremonies import driver
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from tests.support.ceremonies import Make, Rebuild
 from tests.support.custodian import THREE, Committee, build_committee
-from tests.support.direct import DirectFanout, DirectLink, MortalDatabase, end_of, open_database
+from tests.support.direct import DirectFanout, DirectLink, MortalDatabase, ceremonies_of, end_of, open_database
 
 pytestmark = pytest.mark.slow
 
@@ -75,7 +74,7 @@ async def test_a_rotation_goes_on_without_the_one_that_says_nothing(
     committee: Committee, database: MortalDatabase, step: str
 ) -> None:
     link, over, ends = links(step)
-    ceremonies = Ceremonies(database, DirectFanout(committee, link))  # type: ignore[arg-type]
+    ceremonies = ceremonies_of(database, DirectFanout(committee, link))  # type: ignore[arg-type]
     end = await end_of(ceremonies, Make.rotate(committee, "key-1").envelope)
     assert end.step == "done"
     assert SILENT in end.note
@@ -94,7 +93,7 @@ async def test_a_repair_goes_on_without_a_co_holder_that_nobody_needs(
     four.generate(policy=KeyPolicy(absent_at_most=1))
     Make.rotate(four, "key-1", present=[name for name in four.ids if name != "is-1"]).activate()
     link, over, ends = links(step)
-    ceremonies = Ceremonies(database, DirectFanout(four, link))  # type: ignore[arg-type]
+    ceremonies = ceremonies_of(database, DirectFanout(four, link))  # type: ignore[arg-type]
     end = await end_of(ceremonies, Rebuild(four, "key-1", 2, "is-1").envelope)
     assert (end.step, ends) == ("done", ["given up"])
     assert not over.is_set()
@@ -116,7 +115,7 @@ async def test_whoever_waits_for_its_operator_is_not_silent(committee: Committee
                     raise StateError(Reason.APPROVAL, "it waits for this custodian's admin")
             return await super().call(method, request)
 
-    ceremonies = Ceremonies(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
+    ceremonies = ceremonies_of(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
     end = await end_of(ceremonies, Make.rotate(committee, "key-1").envelope)
     assert end.note == ""
     assert asked == {"is-1": 4, SILENT: 4}
@@ -146,7 +145,7 @@ async def test_who_is_restarted_while_its_operator_is_asked_is_waited_for(
                     raise UnavailableError(Reason.UNAVAILABLE, "it is being restarted")
             return await super().call(method, request)
 
-    ceremonies = Ceremonies(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
+    ceremonies = ceremonies_of(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
     end = await end_of(ceremonies, Make.rotate(committee, "key-1").envelope)
     assert (end.step, end.note, asked) == ("done", "", 6)
     assert stale(database) == []
@@ -169,7 +168,7 @@ async def test_who_puts_it_before_its_operator_while_the_others_are_done_is_not_
                     raise StateError(Reason.APPROVAL, "it waits for this custodian's admin")
             return await super().call(method, request)
 
-    ceremonies = Ceremonies(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
+    ceremonies = ceremonies_of(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
     end = await end_of(ceremonies, Make.rotate(committee, "key-1").envelope)
     assert (end.step, end.note, asked) == ("done", "", 3)
     assert stale(database) == []
@@ -178,7 +177,7 @@ async def test_who_puts_it_before_its_operator_while_the_others_are_done_is_not_
 
 async def test_a_key_is_not_generated_without_anybody(committee: Committee, database: MortalDatabase) -> None:
     link, over, ends = links("Propose")
-    ceremonies = Ceremonies(database, DirectFanout(committee, link))  # type: ignore[arg-type]
+    ceremonies = ceremonies_of(database, DirectFanout(committee, link))  # type: ignore[arg-type]
     events: list[Any] = []
     others = asyncio.Event()
 

@@ -71,7 +71,7 @@ async def test_an_earlier_quorum_cannot_choose_a_running_agents_lease(older, tmp
         value = ServiceValue(owner="alice", identity=alice.public, name="model", services=(entry,))
         await older.running.server.changes.enter(owners_change(committee, alice, value))
         await older.running.server.changes.take_offers(decide=True)
-        monkeypatch.setattr("keyquorum_gpu_worker.agent.leasing.confirm", partial(confirm, patience=0))
+        monkeypatch.setattr("keyquorum_gpu_worker.legacy.protocol.confirm", partial(confirm, patience=0))
         if sent == "none":
             liars.plan = dataclasses.replace(liars.plan, policy=week)
         with nullcontext() if sent == "true" else pytest.raises(KeyquorumError, match="certificate"):

@@ -30,7 +30,7 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_gpu_worker.agent.standing import require_standing
+from keyquorum_gpu_worker.coordinator.standing import require_standing
 from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.support.rights.sessions import session_of

@@ -24,7 +24,7 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.permits import Data
 from keyquorum_custodian.decide.release.data_sets import DataSets
-from keyquorum_gpu_worker.agent import standing
+from keyquorum_gpu_worker.coordinator import standing
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.vector_files import NOW
 from tests.explore.kept import custodian, families

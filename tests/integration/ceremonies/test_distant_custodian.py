@@ -11,8 +11,8 @@ import pytest
 
 from keyquorum_coordinator.ceremonies.ahead import distant
 from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ceremonies.make import Making
 from keyquorum_coordinator.custodians.latency import Latency
+from keyquorum_coordinator.legacy.ceremonies import OlderMaking
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_custodian.ceremonies.steps import Steps
@@ -40,7 +40,7 @@ async def scene(tmp_path, monkeypatch) -> AsyncIterator[CeremonyScene]:
     committee = build_committee(tmp_path / "custodians", (*THREE, ("se-1", "SE")), {"at_least": 2})
     async with open_scene(committee, tmp_path / "coordinator") as opened:
         await opened.generate()
-        monkeypatch.setattr(Making, "_distant", lambda self, names: self.links[FAR] if FAR in names else None)
+        monkeypatch.setattr(OlderMaking, "_distant", lambda self, names: self.links[FAR] if FAR in names else None)
         yield opened
 
 

@@ -9,11 +9,10 @@ import pytest
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.ceremonies import driver, takeover
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.storage.database import Database, make_engine
 from tests.support.ceremonies import Destroy
 from tests.support.custodian import build_committee
-from tests.support.direct import DirectFanout, end_of
+from tests.support.direct import DirectFanout, ceremonies_of, end_of
 from tests.support.outside.postgres import postgres
 from tests.support.scenes.ceremony_kinds import ApprovingLink
 
@@ -35,7 +34,7 @@ async def test_a_standby_waits_until_the_driver_is_silent(database, tmp_path, mo
         now, plan = int(time.time()), Destroy(committee, "key-1", 1).envelope
         behind = DirectFanout(committee)
         first, second, outdated = (
-            Ceremonies(database, fanout, clock=lambda: now)
+            ceremonies_of(database, fanout, clock=lambda: now)
             for fanout in (DirectFanout(committee), DirectFanout(committee, ApprovingLink), behind)
         )
         await first.remember_roster(committee.roster_envelope)

@@ -61,5 +61,5 @@ async def test_an_epoch_that_a_lost_notice_keeps_is_not_marked_as_destroyed(scen
     await server.database.write(lambda session: session.execute(update(CeremonyRow).values(present="")))
     for link in server.fanout.links.values():
         link.keys = {}
-    await server.tending._learning._learn_erasures(server.tending._learning._lost)
+    await server.tending._learning._learn_erasures()
     assert (await server.ceremonies.key("key-1", 1)).state == "retired"

@@ -19,7 +19,7 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_custodian.trust.owners import add_owner
-from keyquorum_gpu_worker.agent.standing import require_standing
+from keyquorum_gpu_worker.coordinator.standing import require_standing
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify

@@ -107,7 +107,7 @@ async def test_keys_epochs_ceremonies_and_drills_come_in_pages(tmp_path, monkeyp
         rows.append(DrillRow(drill_id=str(n), started_at=n // 2, **drill))
     with closing(open_database(tmp_path / "db")) as database:
         database.run_write(lambda session: session.add_all(rows))
-        ceremonies = Ceremonies(database, None)
+        ceremonies = Ceremonies(database, None, changes=None)
         for asked, expected in (
             (("", "", 0), ("a5 b5 c5", True)),
             (("", "c", 0), ("d5 e5", False)),

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_custodian.legacy.trust import OlderBulletins
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind, sign_bulletin
 from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.legacy.trust import OlderBulletins
 from keyquorum_custodian.trust.bulletins import Bulletins
 
 NOW = 1_800_000_000

@@ -58,7 +58,7 @@ from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_core.datasets import deletion
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.job_name import SEALED_SIZE
-from keyquorum_core.job.manifest import CACHED, peek_manifest
+from keyquorum_core.job.manifest import CACHED, Manifest, peek_manifest
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
@@ -190,12 +190,9 @@ class JobRequests:
         manifest = (
             peek_manifest(envelope) if len(envelope) <= CACHED else await asyncio.to_thread(peek_manifest, envelope)
         )
-        if manifest.options.nodes > 1 and not self.fanout.roster.cluster_id:
-            raise RefusedError(
-                Reason.UNSUPPORTED,
-                "a job on several machines needs a roster with a cluster id: release 0.2 cannot read its leaves",
-                next_step="Ask the operators to upgrade all nodes, and to raise the roster's oldest release",
-            )
+        await self._require_releasable(manifest, envelope)
+
+    async def _require_releasable(self, manifest: Manifest, envelope: bytes) -> None:
         headers = [each.header for each in await self.releases.grants.inputs(manifest)]
         # The custodians' policies judge all other jobs a moment later, when the owner asks for the key.
         if headers or manifest.options.sealed_key or manifest.options.worker_images:

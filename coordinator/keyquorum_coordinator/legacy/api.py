@@ -1,0 +1,32 @@
+"""What callers do not get in a cluster without an oldest release."""
+
+from __future__ import annotations
+
+from keyquorum_coordinator.api.cluster_status import StatusReporter
+from keyquorum_coordinator.api.outlook import OutlookAsker
+from keyquorum_coordinator.api.requests.jobs import JobRequests
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_runtime.outlook.calendar import CalendarEntry
+from keyquorum_runtime.outlook.prospects import Circumstances, Prospect
+
+__all__ = ["OlderJobRequests", "OlderStatusReporter"]
+
+
+class OlderJobRequests(JobRequests):
+    async def _require_releasable(self, manifest: Manifest, envelope: bytes) -> None:
+        if manifest.options.nodes > 1:
+            raise RefusedError(
+                Reason.UNSUPPORTED,
+                "a job on several machines needs a roster with a cluster id: release 0.2 cannot read its leaves",
+                next_step="Ask the operators to upgrade all nodes, and to raise the roster's oldest release",
+            )
+        await super()._require_releasable(manifest, envelope)
+
+
+class OlderStatusReporter(StatusReporter):
+    async def _judged(
+        self, asker: OutlookAsker, given: Circumstances, witnesses: list[str], calendar: list[CalendarEntry]
+    ) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
+        """Custodians state no verdicts, so there are no prospects."""
+        return (), calendar

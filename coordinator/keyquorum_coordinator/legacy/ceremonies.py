@@ -1,0 +1,99 @@
+"""Ceremonies in a cluster without an oldest release (docs/spec/ceremony.md).
+
+Its ledger has no changes, so nothing waits for a decision. A complete certificate makes an epoch active, and the
+consents of all custodians erase one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Container, Mapping, Sequence
+from functools import partial
+from typing import ClassVar
+
+from keyquorum_coordinator.ceremonies.destroy import Destroying
+from keyquorum_coordinator.ceremonies.driver import Driver
+from keyquorum_coordinator.ceremonies.learning import Learning
+from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
+from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.ceremonies.make import Making
+from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_core.ceremony.destroy import CONSENT_TYPE, Consent
+from keyquorum_core.ceremony.make import EpochCertificate
+from keyquorum_core.ceremony.plan import OrderedPlan, open_plan
+from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.roster import Roster
+
+__all__ = ["NoLostEpochs", "OlderCeremonies", "OlderMaking", "OlderTending"]
+
+
+class OlderMaking(Making):
+    async def enter_activate(self, certificate: bytes) -> None:
+        self._unsaved.clear()
+        await self.enter(Step.ACTIVATE, present=self.settled, certificate=certificate)
+
+    async def _have_decided(self, certificate: bytes) -> None:
+        pass
+
+    def _needs_quorum(self) -> bool:
+        return True
+
+    def _distant(self, names: Collection[str]) -> None:
+        """Custodians of releases 0.1 and 0.2 take no calls ahead."""
+
+
+class _OlderDestroying(Destroying):
+    def _open_consent(self, envelope: bytes, custodian: str) -> Consent:
+        return Consent.parse(self.signed(envelope, CONSENT_TYPE, custodian, "consent"))
+
+    async def _erase(self, consents: Mapping[str, bytes]) -> Mapping[str, bytes]:
+        await self.enter(Step.ERASE, present=consents)
+        return await self._receipts(consents)
+
+    def _abandon_if_forgotten(self, error: KeyquorumError) -> None:
+        """A liar could say so, to keep the erasure from a custodian that is away."""
+
+
+class OlderCeremonies(Ceremonies):
+    DRIVERS: ClassVar[Mapping[Kind, type[Driver]]] = {
+        **Ceremonies.DRIVERS,
+        Kind.GENERATE: OlderMaking,
+        Kind.ROTATE: OlderMaking,
+        Kind.DESTROY: _OlderDestroying,
+    }
+
+    @staticmethod
+    def _open_signed(envelope: bytes, roster: Roster) -> OrderedPlan:
+        return open_plan(envelope, roster.operator_identities(), roster.operator_threshold)
+
+
+class NoLostEpochs(LostEpochs):
+    async def find(self, known: Container[tuple[str, int]]) -> None:
+        return None
+
+    async def is_erased(self, key_id: str, epoch: int) -> bool:
+        return False
+
+
+class _OlderLearning(Learning):
+    def _is_listed(self, found: EpochCertificate) -> bool:
+        listed = self._listed(found)
+        # Only its holders know an epoch of an earlier committee.
+        is_undisputed = set(listed.values()) <= {found.digest} and found.plan.quorum.is_qualified(listed)
+        return is_undisputed or super()._is_listed(found)
+
+    async def _is_stated(self, rosters: Sequence[Roster], found: EpochCertificate) -> bool:
+        return False
+
+
+class OlderTending(Tending):
+    LEARNING = _OlderLearning
+
+    async def _follow_schedule(self) -> None:
+        """Custodians first get the data notices that they have missed."""
+        connected = [link for link in self._fanout.links.values() if link.connected]
+        await asyncio.gather(
+            *(self._attempt(("notices", link.id), partial(self.notices.relay, link)) for link in connected)
+        )
+        await super()._follow_schedule()

@@ -1,0 +1,56 @@
+"""The ledger of a cluster without an oldest release. It has no changes, and custodians make no statements about it."""
+
+from __future__ import annotations
+
+from keyquorum_coordinator.ledger.authority import Authority
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
+from keyquorum_coordinator.ledger.heirs import Heirs, Holder
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.errors import Reason, RefusedError
+
+__all__ = ["OlderAuthority", "OlderChanges", "OlderHeirs", "UnstatedRosters"]
+
+
+class OlderChanges(Changes):
+    def require_deciding(self) -> None:
+        raise RefusedError(
+            Reason.ROSTER,
+            "the coordinator's roster names no oldest release",
+            next_step="Ask the coordinator's admin to install the newest roster.",
+        )
+
+    async def later_rosters(self, version: int) -> dict[str, bytes]:
+        return {}
+
+    async def run(self, database: Database, roster_envelope: bytes) -> None:
+        pass
+
+
+class OlderAuthority(Authority):
+    async def newest(self, topic: Topic, *, sure: bool = False) -> None:
+        return None
+
+    async def current(self, *, sure: bool = False, everyones: bool = False) -> None:
+        pass
+
+    async def stored_position(self) -> None:
+        return None
+
+    async def run(self) -> None:
+        pass
+
+
+class OlderHeirs(Heirs):
+    async def is_stranger(self, name: str, fingerprint: str) -> bool:
+        """Only the caller's certificate shows who has a name."""
+        return False
+
+    async def holder_of(self, name: str) -> Holder:
+        return Holder(None)
+
+
+class UnstatedRosters(DecidedRosters):
+    async def statement_of(self, custodian: str) -> None:
+        return None

@@ -1,0 +1,52 @@
+"""Chooses between today's protocol and that of a cluster without an oldest release.
+
+The roster can change while a job or a service runs. So callers choose again for each lease.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
+from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.epochs import EpochRules, confirm, rules_of
+from keyquorum_gpu_worker.coordinator.standing import require_standing
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+
+__all__ = ["Protocol", "protocol_of"]
+
+
+class Protocol(NamedTuple):
+    """The checks that differ."""
+
+    rules_of: Callable[[Claimed[pb.Job], Manifest, Roster], EpochRules]
+    confirm: Callable[..., Awaitable[None]]
+    require_standing: Callable[[Link, Roster, Manifest, bytes], Awaitable[None]]
+
+
+def _older_rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
+    """The roster's rule counts if there is no certificate that the worker can verify. Release 0.1 sends none."""
+    job = to_verify(claimed)
+    if not job.certificate:
+        return EpochRules(roster.quorum_of())
+    known = {roster.digest, *earlier_rosters(roster, list(job.rosters)[:MAX_EARLIER])}
+    plan = peek_certificate(job.certificate).plan
+    if plan.roster_digest not in known and plan.quorum == roster.quorum_of():
+        return EpochRules(roster.quorum_of())
+    return rules_of(claimed, manifest, roster)
+
+
+async def _ask_no_one(*_: object, **__: object) -> None:
+    """Custodians may be of release 0.2, which makes no statements."""
+
+
+_OLDER: Final = Protocol(_older_rules_of, _ask_no_one, _ask_no_one)
+
+
+def protocol_of(roster: Roster) -> Protocol:
+    return Protocol(rules_of, confirm, require_standing) if roster.cluster_id else _OLDER
