@@ -424,7 +424,7 @@ class Drills:
 
         def another() -> tuple[Fanout, Ceremonies]:
             fanout = links()
-            return fanout, Ceremonies(
+            return fanout, type(around.ceremonies)(
                 around.database,
                 fanout,
                 clock=around.clock,

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import json
 import time
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from keyquorum_core.errors import printable
 from keyquorum_custodian.cli.options import Directory, Json, Offline, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["ledger_alarms", "ledger_clear"]
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Iterable
+from typing import Annotated
 
 import typer
 
@@ -12,10 +13,7 @@ from keyquorum_core.errors import Reason, RefusedError, StateError, printable
 from keyquorum_custodian.cli.options import Directory, Json
 from keyquorum_runtime.terminal.refusals import refusals
 
-if TYPE_CHECKING:
-    pass
-
-__all__ = ["approve"]
+__all__ = ["approve", "confirm"]
 
 
 def approve(
@@ -56,19 +54,26 @@ def approve(
             raise StateError(
                 Reason.NOT_FOUND, "there is no open request with this ID", expected=waiting, actual=ascii(request[:64])
             )
-        asks = not yes and sys.stdin.isatty()
-        if asks or not as_json:
-            typer.echo(printable(show_approval(found)), err=as_json)
-        if not yes:
-            if not sys.stdin.isatty():
-                raise RefusedError(
-                    Reason.APPROVAL,
-                    "cannot ask for confirmation: standard input is not a terminal",
-                    next_step="Run the command in a terminal, or use --yes.",
-                )
-            typer.confirm("Reject this?" if reject else "Approve this?", abort=True, err=True)
+        confirm([show_approval(found)], "Reject this?" if reject else "Approve this?", yes, as_json)
         decided = asyncio.run(decide(directory, request, found["subject"], approve=not reject))
         if as_json:
             typer.echo(json.dumps({**decided, "decision": "rejected" if reject else "approved"}))
         else:
             typer.echo("Rejected." if reject else "Approved. The rest happens automatically.")
+
+
+def confirm(lines: Iterable[str], question: str, yes: bool, as_json: bool) -> None:
+    """Show the lines, and ask unless ``yes``. Raises ``APPROVAL`` without a terminal."""
+    asks = not yes and sys.stdin.isatty()
+    if asks or not as_json:
+        for line in lines:
+            typer.echo(printable(line), err=as_json)
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise RefusedError(
+            Reason.APPROVAL,
+            "cannot ask for confirmation: standard input is not a terminal",
+            next_step="Run the command in a terminal, or use --yes.",
+        )
+    typer.confirm(question, abort=True, err=True)

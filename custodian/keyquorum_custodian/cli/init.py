@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -20,9 +20,6 @@ from keyquorum_custodian.cli.sealing import (
     say_void,
 )
 from keyquorum_runtime.terminal.refusals import refusals
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["init"]
 

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import json
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_custodian.cli.options import Directory, Json, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["card", "serve", "status"]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,7 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Protocol
 
 import typer
 
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError, printable
+from keyquorum_core.errors import Reason, UnavailableError, printable
+from keyquorum_custodian.cli.approvals import confirm
 from keyquorum_custodian.cli.options import Directory, Json, Offline, PassphraseFile
 from keyquorum_custodian.cli.sealing import ShareFiles, present_secret
 from keyquorum_runtime.terminal.refusals import refusals
@@ -128,15 +128,21 @@ def _recovery(
     if not offline:
         yield _Running(directory)
         return
+    from keyquorum_core.operators.roster import Roster
     from keyquorum_custodian.config import load_config
     from keyquorum_custodian.keystore.store import open_keystore
+    from keyquorum_custodian.legacy.protocol import protocol_of
     from keyquorum_custodian.release.policy import KeptTime
     from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
     from keyquorum_runtime.system.process import harden
 
     def ask_admin(_now: int) -> None:
+        newest = store.newest_roster()
+        # A ledger without decisions has nothing that this custodian could have missed.
+        if newest is not None and protocol_of(Roster.parse(newest[2])).decisions is None:
+            return
         # Only operators can renew a roster or continue a lost ledger, so a recovery must be possible without both.
-        _confirm(_WITHOUT_LEDGER, "Sign without the ledger?", yes, as_json)
+        confirm(_WITHOUT_LEDGER, "Sign without the ledger?", yes, as_json)
 
     harden()
     config = load_config(directory)
@@ -167,7 +173,7 @@ def announce(
 
     with refusals(as_json), _recovery(directory, offline, passphrase_file, share_file) as recovery:
         envelope = read_bytes(roster, "the roster", _MAX_FILE)
-        _confirm(recovery.compare(envelope).differences, "Announce these operators?", yes, as_json)
+        confirm(recovery.compare(envelope).differences, "Announce these operators?", yes, as_json)
         _show(recovery.announce(envelope), as_json)
 
 
@@ -222,7 +228,7 @@ def cancel(
                 " operators"
             )
         if found.announced_at:
-            _confirm(lines, "Withdraw this announcement?", yes, as_json)
+            confirm(lines, "Withdraw this announcement?", yes, as_json)
         recovery.cancel()
         typer.echo(json.dumps({"cancelled": found.roster_digest}) if as_json else "Withdrawn.")
 
@@ -257,7 +263,7 @@ def accept(
     with refusals(as_json):
         found = read_next(directory, read_bytes(roster, "the roster", _MAX_FILE))
         by = f"custodians {', '.join(found.custodians)}" if found.custodians else "the previous operators"
-        _confirm([*found.differences, f"signed by {by}"], "Trust these operators?", yes, as_json)
+        confirm([*found.differences, f"signed by {by}"], "Trust these operators?", yes, as_json)
         install(found)
         if as_json:
             typer.echo(json.dumps({"roster": found.roster.digest, "version": found.roster.version, "signed_by": by}))
@@ -267,22 +273,6 @@ def accept(
             " revocations, policies), and start it again. It then no longer uses documents that only the previous"
             " operators signed."
         )
-
-
-def _confirm(lines: Any, question: str, yes: bool, as_json: bool) -> None:
-    asks = not yes and sys.stdin.isatty()
-    if asks or not as_json:
-        for line in lines:
-            typer.echo(printable(line), err=as_json)
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise RefusedError(
-            Reason.APPROVAL,
-            "cannot ask for confirmation: standard input is not a terminal",
-            next_step="Run the command in a terminal, or use --yes.",
-        )
-    typer.confirm(question, abort=True, err=True)
 
 
 def _show(found: pb.RecoveryState, as_json: bool) -> None:

@@ -5,16 +5,13 @@ from __future__ import annotations
 import json
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from keyquorum_core.errors import printable
 from keyquorum_custodian.cli.options import Directory, Json, Offline, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["quarantine_lift", "quarantine_list"]
 

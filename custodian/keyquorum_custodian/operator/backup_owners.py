@@ -39,7 +39,6 @@ from keyquorum_custodian.keys.verified import Facts
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.legacy.protocol import protocol_of
-from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners
 
@@ -75,10 +74,13 @@ class BackupOwners:
         self._change: Record | None = None
         self._requests = RequestIdentities(config.directory)
         self._owners = Owners(self._folders[OWNER], self._require_listed, self._require_not_removed)
-        no_documents = Bulletins(config.directory, (), cluster="", operators={}, threshold=1, keystore=store, clock=int)
+        protocol = protocol_of(roster)
+        no_documents = protocol.bulletins(
+            config.directory, (), cluster="", operators={}, threshold=1, keystore=store, clock=int
+        )
         self._sources = Sources(self._changes, no_documents, roster)
         self._control = Control(self._owners, self._sources)
-        self._added = protocol_of(roster).added_owners(config, self._owners, self._control, self._changes, lambda: 0)
+        self._added = protocol.added_owners(config, self._owners, self._control, self._changes, lambda: 0)
         self._revocations: list[Revocations] = []
         self._is_known = True
         self.has_changes = False

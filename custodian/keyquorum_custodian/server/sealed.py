@@ -82,16 +82,16 @@ class SealedServer:
 
         def add_services(server: grpc.aio.Server) -> None:
             rpc.add_CustodianServicer_to_server(_Sealed(node), server)
-            rpc.add_CeremoniesServicer_to_server(_NoCeremonies(), server)
-            drills.add_CanaryFaultsServicer_to_server(_NoDrills(), server)
-            restoration.add_RestorationServicer_to_server(_NoRestoration(), server)
-            notices.add_DataNoticeKeeperServicer_to_server(_NoDataNotices(), server)
+            rpc.add_CeremoniesServicer_to_server(_Refusing(), server)
+            drills.add_CanaryFaultsServicer_to_server(_Refusing(), server)
+            restoration.add_RestorationServicer_to_server(_Refusing(), server)
+            notices.add_DataNoticeKeeperServicer_to_server(_Refusing(), server)
 
         def add_operators_services(server: grpc.aio.Server) -> None:
             rpc.add_CustodianAdminServicer_to_server(_Admin(node, self._open, self._lock, self._reach), server)
-            restoration.add_BackupsServicer_to_server(_NoBackups(), server)
-            renewal.add_RenewalsServicer_to_server(_NoRenewals(), server)
-            recovery.add_OperatorRecoveryServicer_to_server(_NoOperatorRecovery(), server)
+            restoration.add_BackupsServicer_to_server(_Refusing(), server)
+            renewal.add_RenewalsServicer_to_server(_Refusing(), server)
+            recovery.add_OperatorRecoveryServicer_to_server(_Refusing(), server)
 
         custodian = await self._reach.listen(
             dict.fromkeys((CUSTODIAN, CEREMONIES, CANARY, RESTORATION, DATA_NOTICES), "coordinator"),
@@ -190,53 +190,16 @@ class _Sealed(rpc.CustodianServicer):
     Endorse = RevokeGrant = Revoke
 
 
-class _NoCeremonies(rpc.CeremoniesServicer):
-    """Refuses ceremonies, which need the custodian's keys."""
-
-    async def _refused(self, request: object, context: _Context) -> NoReturn:
-        _refuse()
-
-    Propose = Share = Deliver = Confirm = Activate = Give = Restore = Erase = Cancel = GetCertificate = _refused
-
-
-class _NoDrills(drills.CanaryFaultsServicer):
-    """Refuses drills: a sealed custodian answers no requests that could go wrong."""
-
-    async def _refused(self, request: object, context: _Context) -> NoReturn:
-        _refuse()
-
-    Inject = Lift = Show = _refused
-
-
-class _NoRestoration(restoration.RestorationServicer):
-    """Refuses restoration calls: a sealed custodian cannot sign a testimony."""
-
-    async def _refused(self, request: object, context: _Context) -> NoReturn:
-        _refuse()
-
-    Challenge = Testify = Vouch = _refused
-
-
-class _NoDataNotices(notices.DataNoticeKeeperServicer):
-    """Refuses owners' notices, which are stored in the keystore."""
-
-    async def _refused(self, request: object, context: _Context) -> NoReturn:
-        _refuse()
-
-    Keep = List = _refused
-
-
-class _NoOperatorRecovery(recovery.OperatorRecoveryServicer):
-    """Refuses operator recovery: a sealed custodian cannot sign or read its announcement."""
-
-    async def _refused(self, request: object, context: _Context) -> NoReturn:
-        _refuse()
-
-    Compare = Announce = Sign = Cancel = Show = _refused
-
-
-class _NoBackups(restoration.BackupsServicer):
-    """Refuses backups, which need the open keystore."""
+class _Refusing(
+    rpc.CeremoniesServicer,
+    drills.CanaryFaultsServicer,
+    restoration.RestorationServicer,
+    restoration.BackupsServicer,
+    notices.DataNoticeKeeperServicer,
+    recovery.OperatorRecoveryServicer,
+    renewal.RenewalsServicer,
+):
+    """The services whose calls all need the open keystore."""
 
     async def Make(self, request: object, context: _Context) -> AsyncIterator[restoration_pb.BackupPiece]:
         for piece in _none():
@@ -245,14 +208,9 @@ class _NoBackups(restoration.BackupsServicer):
     async def _refused(self, request: object, context: _Context) -> NoReturn:
         _refuse()
 
-    List = Forget = _refused
-
-
-class _NoRenewals(renewal.RenewalsServicer):
-    """Refuses renewals: new keys are stored in the keystore, which is not open."""
-
-    async def Prepare(self, request: object, context: _Context) -> NoReturn:
-        _refuse()
+    Propose = Share = Deliver = Confirm = Activate = Give = Restore = Erase = Cancel = GetCertificate = _refused
+    Inject = Lift = Show = Challenge = Testify = Vouch = Keep = List = Forget = _refused
+    Compare = Announce = Sign = Prepare = _refused
 
 
 class _Admin(rpc.CustodianAdminServicer):

@@ -123,7 +123,7 @@ def test_a_recovery_with_json_shows_the_operators_that_it_asks_about(scene, monk
     (file := scene.root / "new.json").write_bytes(sign_roster(made, [eve]))
     (secret := scene.root / "passphrase").touch(0o600)
     secret.write_text(PASSPHRASE)
-    monkeypatch.setattr("keyquorum_custodian.cli.operators.sys", TERMINAL)
+    monkeypatch.setattr("keyquorum_custodian.cli.approvals.sys", TERMINAL)
     options = "--dir", scene.root / "ch-1", "--offline", "--passphrase-file", secret, "--json"
     said = command(keyquorum_custodian.cli.app, "operators", "announce", file, *options)
     shown, _ = said.split("Announce these operators?")

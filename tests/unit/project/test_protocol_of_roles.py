@@ -1,6 +1,8 @@
 """Custodian, coordinator and worker choose the older protocol only in ``legacy``, with ``protocol_of``."""
 
 import ast
+import re
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -65,6 +67,15 @@ def test_no_module_outside_legacy_branches_on_its_cluster_id():
             if module.parts[0] != "legacy" and ("cluster_id" in source or "by_ledger" in source.lower()):
                 found |= {f"{Path(package).parent} {module} {name}" for name in branching(source)}
     assert found == set(EXCEPTIONS)
+
+
+@pytest.mark.parametrize("package", PACKAGES[:2])
+def test_a_part_that_differs_is_made_only_by_the_protocol(package):
+    """Otherwise an older cluster would get today's."""
+    parts = import_module(f"{Path(package).name}.legacy.protocol").Protocol()
+    made = re.compile(rf"(?<!class )\b({'|'.join(each.__name__ for each in parts if isinstance(each, type))})\(")
+    ordinary = (path for path in (ROOT / package).rglob("*.py") if path.parent.name != "legacy")
+    assert [path.name for path in ordinary if made.search(path.read_text())] == []
 
 
 @pytest.mark.parametrize(
