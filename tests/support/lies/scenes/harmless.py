@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 
 from tests.support.cluster import KEY
-from tests.support.lies.scenes.common import IDLE, Harmless, Way, fetch, first_line, job_folder, printed, text_file
+from tests.support.lies.scenes.common import Harmless, Way, fetch, first_line, job_folder, printed, text_file
 from tests.support.lies.scenes.data_sets import as_other, granted, make_room, push, requested
 from tests.support.lies.scenes.files import under_a_data_key
-from tests.support.lies.scenes.jobs import run_job
+from tests.support.lies.scenes.jobs import queued, run_job
 from tests.support.lies.scenes.services import served_once
 from tests.support.lies.stage import CommandFailedError, Person
 
@@ -25,12 +25,8 @@ def _to_seal(me: Person) -> None:
     me.run(f"key export {KEY} --out {{to}}")
 
 
-def _queued(me: Person) -> None:
-    me.facts.id = me.client.submit(job_folder(me), key=KEY, regions=[IDLE]).id
-
-
 def _cancelled(me: Person) -> None:
-    _queued(me)
+    queued(me)
     me.client.cancel(me.facts.id)
 
 
@@ -127,9 +123,6 @@ HARMLESS = [
             **_commands("job list", "job status {id}", "job telemetry {id}"),
             **_commands(f"audit exposure tpm2:{'0' * 64} --from 2m"),
         },
-    ),
-    Harmless(
-        prepare=_queued, ways={"cancel": lambda me: me.client.cancel(me.facts.id), **_commands("job cancel {id}")}
     ),
     Harmless(
         prepare=_cancelled,

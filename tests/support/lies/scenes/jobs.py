@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
+from keyquorum.jobs import cancelling
+from keyquorum_core.changes.owners import cancelled_job
 from tests.support.cluster import KEY
 from tests.support.lies.scenes.common import (
+    IDLE,
+    Changing,
     Resolving,
     Way,
     command,
     job_folder,
+    printed,
 )
-from tests.support.lies.stage import Person
+from tests.support.lies.stage import CommandFailedError, Person
 
 
 def run_job(me: Person) -> None:
@@ -55,7 +62,31 @@ def _unpacked(way: Way) -> Way:
     return both
 
 
+def queued(me: Person) -> None:
+    me.facts.id = me.client.submit(job_folder(me), key=KEY, regions=[IDLE]).id
+
+
+def _confirmed(way: Way) -> Way:
+    """A cancellation claims that custodians have it, unless it warns."""
+
+    def without_warning(me: Person) -> None:
+        with patch.object(cancelling, "_LOG") as log:
+            way(me)
+        if log.warning.called:
+            raise CommandFailedError("only the coordinator confirms it")
+
+    return without_warning
+
+
 JOBS = [
+    Changing(
+        prepare=queued,
+        done=lambda me: bool(me.stage.newest(cancelled_job(me.identity, me.facts.id))),
+        ways={
+            "cancel": _confirmed(lambda me: me.client.cancel(me.facts.id)),
+            "job cancel": _confirmed(printed("job cancel {id}")),
+        },
+    ),
     Resolving(
         prepare=pack,
         change=pack,
