@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster import held_epochs
 from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.session import Session
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_runtime.rpc.claimed import to_verify
 
 if TYPE_CHECKING:
@@ -26,21 +26,7 @@ class KeyMethods:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
         connection, profile = self._session.connection(), self._session.profile
         claimed = to_verify(await keyring.fetch_keys(connection, profile))
-        if not profile.roster.cluster_id:
-            return claimed
-        if await held_epochs.is_complete_and_active(connection, profile, claimed):
-            return claimed
-        asking = asyncio.create_task(held_epochs.held_epochs(connection, profile))
-        try:
-            listed, held = await keyring.all_as_stated(connection, profile, claimed), await asking
-        finally:
-            asking.cancel()
-            await asyncio.gather(asking, return_exceptions=True)
-        found = await asyncio.to_thread(held.with_hidden, listed)
-        if {each.certificate_sha256 for each in found} <= {each.certificate_sha256 for each in listed}:
-            return found
-        # Custodians that missed a rotation before the upgrade list a retired epoch as active.
-        return await keyring.all_as_stated(connection, profile, found)
+        return await protocol_of(profile.roster).part(held_epochs.KeyLists)(connection, profile).complete_keys(claimed)
 
     async def key(self, key_id: str, epoch: int | None = None) -> KeyRecord:
         """Return one epoch of a key, by default the newest. Its certificate is verified.

@@ -14,7 +14,7 @@ from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offe
 from keyquorum.admin.operators.dependents import Dependent, list_dependents
 from keyquorum.admin.operators.drills import Drills, DrillState, FinishedDrill, MomentCallback
 from keyquorum.admin.operators.orders import peek_order
-from keyquorum.admin.operators.revocations import HeldRevocations, fetch, hand_over
+from keyquorum.admin.operators.revocations import HeldRevocations, fetch, revocation_lists
 from keyquorum.admin.operators.subjects import resolve, typed
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.erasures import erasure_findings
@@ -25,7 +25,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
-from keyquorum.legacy.revocation_lists import send_list
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -129,17 +129,18 @@ class AdminMethods:
         order if there is a later epoch, whose changes it would undo.
         """
         ceremonies = await self._ceremonies(operator_keys)
-        if not (renew or policy or suite or after) and self._session.profile.roster.cluster_id:
-            return await ceremonies.rotate(key_id, now=int(self._session.clock()), progress=progress or silent)
-        plan = await ceremonies.plan_rotation(
-            key_id, policy=policy, renew=renew, suite=suite, before=after, now=int(self._session.clock())
-        )
-        if renew and (order := await ceremonies.renewal_under_way(plan)):
-            made = await ceremonies.make(peek_order(order), progress or silent, order)
+        if not (renew or policy or suite or after):
+            made = await ceremonies.rotate(key_id, now=int(self._session.clock()), progress=progress or silent)
         else:
-            made = await ceremonies.make(plan, progress or silent)
-        # No custodian states the newest epoch, so the coordinator could lead this session back to the one before.
-        if not self._session.profile.roster.cluster_id:
+            plan = await ceremonies.plan_rotation(
+                key_id, policy=policy, renew=renew, suite=suite, before=after, now=int(self._session.clock())
+            )
+            if renew and (order := await ceremonies.renewal_under_way(plan)):
+                made = await ceremonies.make(peek_order(order), progress or silent, order)
+            else:
+                made = await ceremonies.make(plan, progress or silent)
+        # If custodians serve a retired epoch, the coordinator could lead this session back to the one before.
+        if not protocol_of(self._session.profile.roster).marks_new_data:
             self._session.certificates[made.certificate_sha256] = made
         return made
 
@@ -300,9 +301,7 @@ class AdminMethods:
         a cluster id, raises :class:`MalformedError` (``BULLETIN``) if the coordinator answers with another document.
         """
         connection, profile = self._session.connection("operator"), self._session.profile
-        if not profile.roster.cluster_id:
-            return await send_list(connection, profile, document)
-        return await hand_over(connection, profile, document, after)
+        return await revocation_lists(connection, profile).hand_over(document, after)
 
     async def certificate_offers(self) -> CertificateOffers:
         """Return the new TLS certificates that custodians and the coordinator want in the next roster, verified.

@@ -21,6 +21,7 @@ from keyquorum.cluster.keys import fetch_keys
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import PATIENCE
@@ -274,14 +275,8 @@ class TransferMethods:
         return closed
 
     def _changes(self, role: str | None = None) -> Changes:
-        changes = self._session.changes(role)
-        if changes is None:
-            raise RefusedError(
-                Reason.ROSTER,
-                "transfers need a roster that names an oldest release",
-                next_step="Ask the operators to raise it; see docs/guides/operator/upgrading.md.",
-            )
-        return changes
+        protocol_of(self._session.profile.roster).require("transfers")
+        return self._session.changes(role)
 
     async def _own(self, rule: str = "transfer only your own name") -> Transfer:
         principal = self._session.profile.principal("owner")

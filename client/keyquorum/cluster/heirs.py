@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from keyquorum.cluster.one_reading import Reader, from_one_reading
 from keyquorum.cluster.session import Session
+from keyquorum.legacy.protocol import protocol_of, skipped_if_older
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
@@ -104,14 +105,12 @@ async def inherited_identities(changes: Reader, name: str, heir: PublicIdentity)
 
 async def is_own(session: Session, identity: PublicIdentity) -> bool:
     """Whether this is the caller's identity, or one from which the caller has inherited the name that it acts for."""
-    me, changes = await session.unlocked("owner"), session.changes("owner")
+    me = await session.unlocked("owner")
     own = me.owner_identity
     inherited = session.inherited
     if identity == own or identity in inherited:
         return True
-    if changes is None:
-        return False
-    has_inherited, is_decided = await _how_inherited(changes, me.name, identity, own)
+    has_inherited, is_decided = await _how_inherited(session.changes("owner"), me.name, identity, own)
     # A fork's transfer must not outlast the fork.
     if is_decided:
         inherited.add(identity)
@@ -133,13 +132,12 @@ async def require_own(session: Session, header: DataSetHeader, *, of_job: bool =
         raise _of_stranger(header)
 
 
+@skipped_if_older
 async def require_owners_header(session: Session, header: DataSetHeader) -> None:
     """Raises ``UNKNOWN_OWNER`` unless a quorum states that the header is from the other owner that it names."""
     from keyquorum_core.changes.delegations import sealer
 
     about, changes = header.description, session.changes("owner")
-    if changes is None:  # custodians of release 0.2 state nothing
-        return
     present = (await changes.about_owner(about.owner)).statements.fingerprint_of(about.owner)
     holders = {present}
     if {about.owner_identity.fingerprint, header.signer.fingerprint} != holders:
@@ -179,7 +177,7 @@ async def _may_seal(session: Session, about: Description, signer: PublicIdentity
     from keyquorum_core.changes.delegations import sealer
 
     changes, mark = session.changes("owner"), sealer(about.owner, about.owner_identity, signer.fingerprint)
-    return changes is not None and bool((await changes.read([mark])).statements.newest(mark).digest)
+    return bool((await changes.read([mark])).statements.newest(mark).digest)
 
 
 async def _answers_for(session: Session, about: Description, signer: PublicIdentity) -> bool:
@@ -187,8 +185,7 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
     if signer in (about.owner_identity, (await session.unlocked("owner")).owner_identity):
         return True
     # An owner whose name the caller has accepted keeps its key. It could sign the headers of the caller's own data.
-    changes = session.changes("owner")
-    return changes is not None and await leads_to(changes, about.owner_identity, signer)
+    return await leads_to(session.changes("owner"), about.owner_identity, signer)
 
 
 async def earlier_identities(changes: Reader, name: str) -> list[PublicIdentity]:
@@ -255,11 +252,11 @@ async def _identities(changes: Reader, retired: list[str]) -> list[PublicIdentit
 
 
 async def order_deletion(session: Session, kind: str, subject: str) -> bytes:
-    """The caller's signature for a deletion. Empty if the roster keeps the ways of release 0.2."""
+    """The caller's signature for a deletion. Empty if the cluster takes none."""
     from keyquorum_core.datasets.deletion import Deletion
 
-    cluster_id = session.profile.roster.cluster_id
-    if not cluster_id:
+    roster = session.profile.roster
+    if not protocol_of(roster).signed_deletions:
         return b""
     signer = (await session.unlocked("owner")).identity
-    return Deletion(cluster_id, kind, subject, signer.public, int(session.clock())).sign(signer)
+    return Deletion(roster.cluster_id, kind, subject, signer.public, int(session.clock())).sign(signer)

@@ -17,10 +17,12 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord, list_epochs, lists_if_active
 from keyquorum.cluster.profile import Profile
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS, MAX_INTEGER
@@ -29,7 +31,16 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateE
 from keyquorum_core.quorum import Quorum, load_quorum_document
 from keyquorum_protos.v1 import changes_pb2, custodian_pb2
 
-__all__ = ["HeldEpochs", "Listed", "StatedEpoch", "all_epochs", "held_epochs", "is_complete_and_active", "require_held"]
+__all__ = [
+    "HeldEpochs",
+    "KeyLists",
+    "Listed",
+    "StatedEpoch",
+    "all_epochs",
+    "held_epochs",
+    "is_complete_and_active",
+    "require_held",
+]
 
 _MAX_TERMS: Final = 4096
 _MAX_DOCUMENT: Final = 1 << 17
@@ -249,11 +260,41 @@ async def is_complete_and_active(connection: Connection, profile: Profile, claim
 async def all_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
     """All epochs of a key, the newest first, also those that the coordinator leaves out. Raises ``NO_QUORUM``."""
     listed = await list_epochs(connection, profile, key_id)
-    numbers = {each.epoch for each in listed}
-    if not profile.roster.cluster_id or (len(numbers) == max(numbers) and _has_active(listed)):
-        return listed
-    # An epoch that is left out would keep its stolen seeds after `rekey`, and escape its owner's decisions.
-    return await asyncio.to_thread((await held_epochs(connection, profile)).with_hidden_epochs, key_id, listed)
+    return await protocol_of(profile.roster).part(KeyLists)(connection, profile).complete_epochs(key_id, listed)
+
+
+class KeyLists:
+    """Adds to the coordinator's lists what it has left out. The methods raise ``NO_QUORUM``."""
+
+    def __init__(self, connection: Connection, profile: Profile) -> None:
+        self._connection = connection
+        self._profile = profile
+
+    async def complete_keys(self, claimed: tuple[KeyRecord, ...]) -> tuple[KeyRecord, ...]:
+        """The newest epoch of each key, in the state that a quorum states."""
+        connection, profile = self._connection, self._profile
+        if await is_complete_and_active(connection, profile, claimed):
+            return claimed
+        asking = asyncio.create_task(held_epochs(connection, profile))
+        try:
+            listed, held = await keyring.all_as_stated(connection, profile, claimed), await asking
+        finally:
+            asking.cancel()
+            await asyncio.gather(asking, return_exceptions=True)
+        found = await asyncio.to_thread(held.with_hidden, listed)
+        if {each.certificate_sha256 for each in found} <= {each.certificate_sha256 for each in listed}:
+            return found
+        # Custodians that missed a rotation before the upgrade list a retired epoch as active.
+        return await keyring.all_as_stated(connection, profile, found)
+
+    async def complete_epochs(self, key_id: str, listed: tuple[KeyRecord, ...]) -> tuple[KeyRecord, ...]:
+        """All epochs of a key. A quorum has stated the ``listed`` ones."""
+        numbers = {each.epoch for each in listed}
+        if len(numbers) == max(numbers) and _has_active(listed):
+            return listed
+        # An epoch that is left out would keep its stolen seeds after `rekey`, and escape its owner's decisions.
+        held = await held_epochs(self._connection, self._profile)
+        return await asyncio.to_thread(held.with_hidden_epochs, key_id, listed)
 
 
 def _retired_at(dates: Mapping[str, int], ended: Sequence[str], is_quorum: Callable[[tuple[str, ...]], bool]) -> int:

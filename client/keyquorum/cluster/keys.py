@@ -13,12 +13,13 @@ from keyquorum.cluster.changes import Changes, Reading
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.marks import Mark
 from keyquorum.cluster.profile import Profile
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.certified import read_certificate, verify_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
-from keyquorum_core.changes.real_epochs import ClaimedEpoch, has_erased
+from keyquorum_core.changes.real_epochs import ClaimedEpoch, has_erased, same_committee
 from keyquorum_core.changes.statement import MAX_ASKED, Statement
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.hpke import Suite
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 __all__ = [
     "UNCONFIRMED",
     "KeyRecord",
+    "KeyStates",
     "MadeFor",
     "all_as_stated",
     "fetch_epochs",
@@ -46,6 +48,7 @@ __all__ = [
     "if_still_newest",
     "imported_newest",
     "is_imported_as_newest",
+    "key_states",
     "list_epochs",
     "list_keys",
     "lists_if_active",
@@ -177,6 +180,45 @@ class KeyRecord:
             )
 
 
+class KeyStates:
+    """Says in which state an epoch is that the coordinator has sent."""
+
+    def __init__(self, profile: Profile) -> None:
+        self._profile = profile
+
+    def as_stated(self, found: KeyRecord, statements: Statements) -> tuple[KeyRecord, bool]:
+        """The record with the state that a quorum states, and whether it is the key's newest epoch."""
+        return _as_stated(found, statements, self._profile)
+
+    def may_still_be_newest(self, known: KeyRecord) -> bool:
+        """Whether :func:`if_still_newest` can confirm this epoch."""
+        return known.state == "active"
+
+    def has_earlier_rule(self, known: KeyRecord) -> bool:
+        """Whether the present custodians must vouch for the epoch, because it has another committee or rule."""
+        return known.quorum != self._profile.quorum
+
+    async def of_present_committee(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord | None:
+        """The epoch, if the present committee has made it. No custodian is asked, so its state is not verified."""
+        profile = self._profile
+        claimed = to_verify(await fetch_key(connection, profile, key_id, epoch))
+        # A quorum of an earlier roster could invent a certificate, so that its own receipts count.
+        return claimed if same_committee(profile.roster_of(claimed.roster_digest), profile.roster) else None
+
+    async def with_newest(
+        self, connection: Connection, key_id: str, listed: Sequence[KeyRecord]
+    ) -> tuple[KeyRecord, ...]:
+        """These epochs of a key, and its newest. The coordinator could answer with the list from before a rotation."""
+        if any(each.state in ("active", UNCONFIRMED) for each in listed):
+            return tuple(listed)
+        newest = await get_key(connection, self._profile, key_id)
+        return newest, *(each for each in listed if each.epoch != newest.epoch)
+
+
+def key_states(profile: Profile) -> KeyStates:
+    return protocol_of(profile.roster).part(KeyStates)(profile)
+
+
 def record(message: pb.Key, profile: Profile) -> KeyRecord:
     """Read an epoch from the coordinator, and verify its certificate. Each profile verifies the same bytes once."""
     digest = hashlib.sha256(message.certificate).digest()
@@ -255,15 +297,13 @@ async def get_key(
     pauses = iter(_PAUSES)
     while True:
         found = to_verify(await fetch_key(connection, profile, key_id, epoch))
-        if not profile.roster.cluster_id:
-            return found
         if quorum_first and _seem_usual([found], profile):
             if _are_active([found], await _ask(connection, profile, [found], quorum_only=True), profile):
                 return found
             quorum_first = False
         statements = await _ask(connection, profile, [found])
         try:
-            found, is_newest = _as_stated(found, statements, profile)
+            found, is_newest = key_states(profile).as_stated(found, statements)
             # The seeds of an older epoch may have been stolen.
             if epoch is None and not is_newest:
                 raise _not_newest(found, statements)
@@ -291,7 +331,11 @@ async def get_confirmed(connection: Connection, profile: Profile, key_id: str) -
 async def _ask(
     connection: Connection, profile: Profile, records: Sequence[KeyRecord], *, quorum_only: bool = False
 ) -> Statements:
-    return await Changes(connection, profile).about_keys(*_asked(records, profile), quorum_only=quorum_only)
+    return await _changes(connection, profile).about_keys(*_asked(records, profile), quorum_only=quorum_only)
+
+
+def _changes(connection: Connection, profile: Profile) -> Changes:
+    return protocol_of(profile.roster).part(Changes)(connection, profile)
 
 
 def _asked(records: Sequence[KeyRecord], profile: Profile) -> tuple[list[Topic], list[str], list[str]]:
@@ -309,7 +353,7 @@ def _asked(records: Sequence[KeyRecord], profile: Profile) -> tuple[list[Topic],
 
 def _seem_usual(records: Sequence[KeyRecord], profile: Profile) -> bool:
     """Whether the coordinator calls all these epochs active, and one question to a quorum can confirm that."""
-    if not profile.roster.cluster_id or not 0 < len(records) <= MAX_ASKED // 2:
+    if not 0 < len(records) <= MAX_ASKED // 2:
         return False
     return all(each.state == "active" and not may_be_older(each, profile) for each in records)
 
@@ -325,29 +369,25 @@ async def lists_if_active(connection: Connection, profile: Profile, records: Seq
     """The lists of epochs of a quorum, if it also states that these epochs are active. If None, ask all custodians."""
     if not _seem_usual(records, profile):
         return None
-    reading = await Changes(connection, profile).about_all_keys(*_asked(records, profile))
+    reading = await _changes(connection, profile).about_all_keys(*_asked(records, profile))
     return reading if _are_active(records, reading.statements, profile) else None
 
 
 async def all_as_stated(connection: Connection, profile: Profile, found: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
     """The records with the states that a quorum states. Raises as :func:`get_key`."""
-    if not profile.roster.cluster_id:
-        return tuple(found)
     stated, step = [], MAX_ASKED // (3 if any(may_be_older(each, profile) for each in found) else 2)
     for first in range(0, len(found), step):
         some = found[first : first + step]
         statements = await _ask(connection, profile, some)
         for each in some:
             try:
-                stated.append(_as_stated(each, statements, profile)[0])
+                stated.append(key_states(profile).as_stated(each, statements)[0])
             except KeyquorumError:  # a ceremony may be ending just now
                 stated.append(await get_key(connection, profile, each.key_id, each.epoch))
     return tuple(stated)
 
 
 def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tuple[KeyRecord, bool]:
-    """The record with the state that a quorum states, and whether it is the key's newest epoch."""
-
     def quorum_says(holds: Callable[[Statement], bool]) -> bool:
         return profile.quorum.is_qualified([name for name, each in statements.current.items() if holds(each)])
 
@@ -522,24 +562,17 @@ async def fetch_key(
 
 async def _read(connection: Connection, profile: Profile, message: pb.Key) -> KeyRecord:
     """As :func:`record`. If the certificate does not verify, it may be of a roster that the profile must follow."""
-    try:
-        return record(message, profile)
-    except KeyquorumError:
-        if not profile.roster.cluster_id:
-            raise
     with suppress(KeyquorumError):
-        await Changes(connection, profile).about_keys((), (), (message.key_id,))
+        return record(message, profile)
+    with suppress(KeyquorumError):
+        await _changes(connection, profile).about_keys((), (), (message.key_id,))
     return record(message, profile)
 
 
 async def list_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
     """All epochs of a key, the newest first. Raises an error if any is invalid, or if no quorum confirms it."""
     found = await all_as_stated(connection, profile, to_verify(await fetch_epochs(connection, profile, key_id)))
-    # The coordinator could answer with the list from before a rotation.
-    if profile.roster.cluster_id and not any(each.state in ("active", UNCONFIRMED) for each in found):
-        newest = await get_key(connection, profile, key_id)
-        return newest, *(each for each in found if each.epoch != newest.epoch)
-    return found
+    return await key_states(profile).with_newest(connection, key_id, found)
 
 
 async def fetch_epochs(

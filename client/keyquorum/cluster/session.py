@@ -19,13 +19,14 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.profile import Principal, Profile
 from keyquorum.cluster.recipients import Recipients
 from keyquorum.cluster.team import KnownDelegates, team_identity
+from keyquorum.legacy.protocol import protocol_of, skipped_if_older
 from keyquorum_core.changes import real_epochs
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster, require_in_date
 from keyquorum_runtime.disk.files import local_folder
-from keyquorum_runtime.rpc.claimed import ignored, to_verify
+from keyquorum_runtime.rpc.claimed import ignored
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord, MadeFor
@@ -151,9 +152,10 @@ class Session:
             self._connections[role].approvals = self.approvals
         return self._connections[role]
 
-    def changes(self, role: str | None = None) -> Changes | None:
-        """None if the roster names no oldest release, and so keeps the ways of release 0.2."""
-        return Changes(self.connection(role), self.profile) if self.profile.roster.cluster_id else None
+    def changes(self, role: str | None = None) -> Changes:
+        """The ledger's changes, for one step of an operation."""
+        connection = self.connection(role)
+        return protocol_of(self.profile.roster).part(Changes)(connection, self.profile)
 
     async def keep_up(self, key_id: str) -> None:
         """Follow the custodians' roster before a key request. With a known epoch, nothing else would.
@@ -169,16 +171,14 @@ class Session:
         """Follow the custodians' roster, if a quorum answers."""
         self._looked = self.clock()
         with suppress(KeyquorumError):  # a request that needs them reports what is wrong
-            if (changes := self.changes("owner")) is not None:
-                # For a question about keys, the coordinator does not wait for a custodian that hangs.
-                await changes.about_keys((), (), (key_id,))
+            # For a question about keys, the coordinator does not wait for a custodian that hangs.
+            await self.changes("owner").about_keys((), (), (key_id,))
 
     async def roster_for_log(self, log: str | None) -> Roster:
         """A replaced roster proves nothing about the log. A copy in a folder is read without a network."""
         if not (log and local_folder(log)):
             with suppress(KeyquorumError):  # the log can be read without the coordinator
-                if (changes := self.changes()) is not None:
-                    await changes.about_keys((), (), ())
+                await self.changes().about_keys((), (), ())
         return self.profile.roster
 
     async def require_roster(self, key_id: str) -> None:
@@ -257,7 +257,7 @@ class Session:
         from keyquorum_core.crypto.delegate import Delegate
 
         try:
-            team = await team_identity(self.changes("owner"), principal.name, keys.identity.public)
+            team = await self._team_of(principal, keys)
         except RefusedError:
             # An honest coordinator refuses this call, and says why. A workload has learned that from its login.
             if principal.workload is None:
@@ -267,6 +267,10 @@ class Session:
             raise RefusedError(Reason.DELEGATION, f"the coordinator does not name the identity of {principal.name}")
         delegate = None if team is None else Delegate(principal.actor, keys.identity.public)  # an heir is none
         return replace(keys, name=principal.name, delegate=delegate, team=team)
+
+    @skipped_if_older
+    async def _team_of(self, principal: Principal, keys: LoadedKeys) -> PublicIdentity | None:
+        return await team_identity(self.changes("owner"), principal.name, keys.identity.public)
 
     async def other_operator(self, key_file: Path) -> LoadedKeys:
         """The keys of an operator who is not the profile's. They are not kept."""
@@ -310,7 +314,7 @@ class Session:
         """The epoch that was the newest when this session last asked, if custodians can say whether it still is."""
         records = (each for each in self.certificates.values() if each.key_id == key_id)
         known = max(records, key=lambda each: each.epoch, default=None)
-        return known if known is not None and known.state == "active" and self.profile.roster.cluster_id else None
+        return known if known is not None and keyring.key_states(self.profile).may_still_be_newest(known) else None
 
     async def certified(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord:
         """One epoch with its verified certificate, which never changes and is cached. Raises :class:`StateError`
@@ -333,16 +337,13 @@ class Session:
     def has_earlier_rule(self, record: KeyRecord) -> bool:
         """Whether a quorum of the epoch may lack an honest member. It needs no seed to invent a key, so the present
         quorum must then state that the epoch may still be used."""
-        return bool(self.profile.roster.cluster_id) and record.quorum != self.profile.quorum
+        return keyring.key_states(self.profile).has_earlier_rule(record)
 
     async def made_for(self, connection: Connection, key_id: str, epoch: int) -> MadeFor:
         """The committee and quorum rule of an epoch's certificate. The current roster may have others."""
         record = self._known(key_id, epoch)
-        if record is None and self.profile.roster.cluster_id:  # a result can be verified while custodians are away
-            claimed = to_verify(await keyring.fetch_key(connection, self.profile, key_id, epoch))
-            # A quorum of an earlier roster could invent a certificate, so that its own receipts count.
-            if real_epochs.same_committee(self.profile.roster_of(claimed.roster_digest), self.profile.roster):
-                record = claimed
+        # A result can be verified while custodians are away.
+        record = record or await keyring.key_states(self.profile).of_present_committee(connection, key_id, epoch)
         record = record or await self.certified(connection, key_id, epoch)
         return keyring.MadeFor(record.quorum, self.profile.roster_of(record.roster_digest))
 

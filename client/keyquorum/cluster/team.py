@@ -19,11 +19,9 @@ if TYPE_CHECKING:
 __all__ = ["KnownDelegates", "require_still_delegated", "team_identity"]
 
 
-async def team_identity(changes: Changes | None, name: str, me: PublicIdentity) -> PublicIdentity | None:
+async def team_identity(changes: Changes, name: str, me: PublicIdentity) -> PublicIdentity | None:
     """The identity of the owner ``name``, or None if ``me`` is its heir. Raises ``UNKNOWN_OWNER``, ``DELEGATION`` and
     ``NO_QUORUM``."""
-    if changes is None:  # only the ledger has delegations
-        return None
     reading = await changes.about_owner(name)
     stated = reading.statements.fingerprint_of(name)
     if stated == me.fingerprint:
@@ -52,13 +50,13 @@ class KnownDelegates:
         self._decided: set[Topic] = set()
         """Only these need no further question. A fork's delegate must not outlast the fork."""
 
-    async def learn(self, changes: Changes | None, manifests: Iterable[Manifest], me: PublicIdentity) -> None:
+    async def learn(self, changes: Changes, manifests: Iterable[Manifest], me: PublicIdentity) -> None:
         """Ask whether the owners of these manifests ever listed their delegates. Raises ``NO_QUORUM``."""
         others = [each for each in manifests if each.delegate is not None and each.signer != me]
         unknown = list({_mark(each) for each in others} - self._decided)
-        for first in range(0, len(unknown) if changes is not None else 0, MAX_ASKED):
+        for first in range(0, len(unknown), MAX_ASKED):
             some = unknown[first : first + MAX_ASKED]
-            statements = (await changes.read(some)).statements  # type: ignore[union-attr]
+            statements = (await changes.read(some)).statements
             listed = {each for each in some if statements.newest(each).digest}
             self._listed -= set(some) - self._decided
             self._listed |= listed

@@ -16,6 +16,7 @@ from keyquorum.data.file import DataFile
 from keyquorum.data.formats import sealed
 from keyquorum.data.formats.epochs import kept_epoch, warn_of_earlier_rule
 from keyquorum.data.sealed.file import is_sealed
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
@@ -107,7 +108,7 @@ async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: P
             expected=f"an epoch after {found.epoch}",
             actual=target.epoch,
         )
-    if session.profile.roster.cluster_id:  # custodians that are no quorum today could have all its seeds
+    if session.has_earlier_rule(target):  # custodians that are no quorum today could have all its seeds
         target.require_rule_of(session.profile)
 
     async def write(body: BodyCheck | None) -> DataFile:
@@ -169,7 +170,7 @@ async def _ending_ids(session: Session, path: Path) -> tuple[DataFile, list[str]
                 next_step="If you need no other copy of this data set, deregister it with --digest.",
             )
         return found, [found.file_id]
-    ids = [found.content_id] if session.profile.roster.cluster_id else []
+    ids = [found.content_id] if protocol_of(session.profile.roster).content_ids else []
     if await may_end_header_id(session, found):
         # Anyone can write an id into a header. Only the key shows who did.
         opened = await keyed.decrypt(session, found, path, Nowhere(), silent)

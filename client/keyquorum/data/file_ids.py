@@ -20,6 +20,7 @@ from keyquorum.data.file import DataFile
 from keyquorum.data.formats.threads import in_thread
 from keyquorum.data.keys import DataKey
 from keyquorum.data.sealed.file import is_sealed, read_sealed
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.delegations import delegations_topic
 from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest
@@ -139,15 +140,15 @@ async def may_end_header_id(session: Session, found: DataFile) -> bool:
 
 async def keeps_header_id(session: Session, found: DataFile) -> bool:
     """Whether a file under a data key is registered under the id in its header, as programs of release 0.2 expect."""
-    return not session.profile.roster.cluster_id or not (has_kind(found.file_id) or await _has_shared_keys(session))
+    if not protocol_of(session.profile.roster).content_ids:
+        return True
+    return not (has_kind(found.file_id) or await _has_shared_keys(session))
 
 
 async def _has_shared_keys(session: Session) -> bool:
-    if (changes := session.changes("owner")) is None:  # without the ledger, an owner shares its keys with no one
-        return False
     owner = await session.unlocked("owner")
     topics = delegations_topic(owner.name, owner.owner_identity), transferred(owner.name)
-    statements = (await changes.read(topics)).statements
+    statements = (await session.changes("owner").read(topics)).statements
     return any(statements.newest(each).digest for each in topics)
 
 

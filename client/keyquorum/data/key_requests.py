@@ -20,6 +20,7 @@ from keyquorum.cluster.asking import CLOCK_SKEW, gather
 from keyquorum.cluster.keys import KeyRecord, require_not_erased
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
@@ -91,7 +92,7 @@ async def derive(
     await session.keep_up(key)
     record = await session.certified(connection, key, epoch)
     roster, other_checks = session.profile.roster, tuple(other_checks)
-    if new_data and roster.cluster_id:  # the roster may have changed just now
+    if new_data and session.has_earlier_rule(record):  # the roster may have changed just now
         record.require_rule_of(session.profile)
     which = OwnKey(record.certificate_sha256, owner.name, purpose, name, key, epoch)
     remembered = KnownKeys(session.profile.state_dir)
@@ -107,7 +108,7 @@ async def derive(
         classification=classification,
         export_control=export_control,
         now=int(session.clock()),
-        new_data=new_data and bool(session.profile.roster.cluster_id),  # release 0.2 cannot read it
+        new_data=new_data and protocol_of(session.profile.roster).marks_new_data,
     )
     if type(owner.identity) is Identity:  # a thread would cost half as much again as the signature
         envelope = sign_key_request(request, owner.identity)
@@ -174,7 +175,7 @@ async def with_epoch(
 
     If the client knows a likely epoch, it asks at once. It uses the answer only if the look-up names the same epoch.
     """
-    if epoch is None and session.profile.roster.cluster_id:
+    if epoch is None and protocol_of(session.profile.roster).marks_new_data:
         return await _with_newest(session, key, look_up, ask)
     roster, certificates = session.profile.roster, session.certificates
     known = [each.epoch for each in certificates.values() if each.key_id == key and epoch in (None, each.epoch)]

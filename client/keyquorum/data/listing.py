@@ -21,6 +21,7 @@ from keyquorum.data.meaning import (
     require_same_key,
     require_undisputed,
 )
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.agreement import Stated
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owner_value import PATIENCE
@@ -74,8 +75,9 @@ class Listing:
     @classmethod
     async def of(cls, session: Session) -> Self | None:
         """None if the roster names no oldest release."""
-        changes = session.changes("owner")
-        return None if changes is None else cls(session, changes, await session.unlocked("owner"))
+        if not protocol_of(session.profile.roster).by_ledger:
+            return None
+        return cls(session, session.changes("owner"), await session.unlocked("owner"))
 
     # -- data sets and grants ------------------------------------------------------------------------------------------
 

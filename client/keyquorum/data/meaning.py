@@ -9,6 +9,7 @@ from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_
 from keyquorum.cluster.one_reading import Reader, from_one_reading
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
+from keyquorum.legacy.protocol import skipped_if_older
 from keyquorum_core.changes.agreement import Stated, Statements
 from keyquorum_core.changes.delegations import sealer
 from keyquorum_core.changes.owners import DataSetValue, data_set_topic, ended, removal_id
@@ -34,14 +35,13 @@ __all__ = [
 _LOG = logging.getLogger("keyquorum")
 
 
+@skipped_if_older
 async def require_meant(session: Session, header: DataSetHeader, *, is_complete: bool = True) -> bool:
     """Check with a quorum that this data set is the one that has its name now. The coordinator could send any data set
     that ever had it. Until its upload ``is_complete``, the name may mean nothing.
 
     Returns whether the ledger lists it. Raises ``DIGEST``, ``NOT_FOUND`` and ``NO_QUORUM``."""
     changes, about = session.changes("owner"), header.description
-    if changes is None:
-        return False
     me, name = await session.unlocked("owner"), f"{about.owner}/{about.name}"
     stated = await _checked_meaning(changes, header, me, is_complete=is_complete)
     if stated.means:
@@ -85,10 +85,10 @@ async def _checked_meaning(changes: Reader, header: DataSetHeader, me: LoadedKey
     return stated
 
 
+@skipped_if_older
 async def warn_of_other_meanings(session: Session, shown: Sequence[Description]) -> None:
     """Warn of the data sets in a list whose names a quorum does not confirm."""
-    if (changes := session.changes("owner")) is None:
-        return
+    changes = session.changes("owner")
     doubted = list[str]()
     for first in range(0, len(shown), MAX_ASKED):
         some = shown[first : first + MAX_ASKED]
@@ -102,14 +102,13 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
         _LOG.warning(message, some_of(doubted))
 
 
+@skipped_if_older
 async def require_listed_key(session: Session, header: DataSetHeader, *, is_listed: bool) -> None:
     """Raises ``UNKNOWN_KEY`` if the ledger has this data set under another key.
 
     Warns if only another signer names it. ``is_listed`` is from :func:`require_meant`; raises ``NO_QUORUM`` if this
     quorum denies that."""
-    if (changes := session.changes("owner")) is None:
-        return
-    value = await data_set_in(changes, _topic(header.description))
+    value = await data_set_in(session.changes("owner"), _topic(header.description))
     # The coordinator could send this second question to a stale quorum, and so turn a refusal into a warning.
     if is_listed and (value is None or value.digest != header.digest):
         raise _quorums_differ(header.description)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.file_ids import BodyCheck, may_end_header_id, remember, scan
-from keyquorum.legacy.receipts import record_notice
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.epochs import ERASED, too_late
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -23,7 +23,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job.data_notice import DEREGISTER, MAX_FILES, REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 
-__all__ = ["notice_report", "notify", "track", "tracked", "tracked_move"]
+__all__ = ["Notices", "notice_report", "notify", "track", "tracked", "tracked_move"]
 
 _LOG = logging.getLogger("keyquorum")
 
@@ -45,10 +45,9 @@ async def notify(
 
     Raises the custodians' refusal, or :class:`UnavailableError` (``NO_QUORUM``) unless a quorum has confirmed them:
     only a quorum is sure to have an honest member. With a ``report``, they become parts of that instead."""
-    profile, changes = session.profile, session.changes("owner")
+    profile, sender = session.profile, _notices(session)
     owner = await session.unlocked("owner")
-    if changes is not None:
-        await session.certified(session.connection("owner"), key_id, epoch)  # the ledger takes notices about any key
+    await sender.require_epoch(key_id, epoch)
     ids, notices = sorted(set(files)), list[DataNotice]()
     number = int((session.clock() if as_of is None else as_of) * 1000)
     for first in range(0, len(ids) or 1, MAX_FILES):
@@ -63,13 +62,32 @@ async def notify(
                 next_step="To give up their epochs, use `keyquorum secret release`.",
             )
         notices.append(notice)
-    if changes is None:
-        for notice in notices:
-            await record_notice(session, notice, owner)
-        return
-    with notice_report() if report is None else nullcontext(report) as into:
-        for notice in notices:
-            await _enter(into, changes, notice, owner, profile.roster.cluster_id)
+    await sender.send(notices, owner, report)
+
+
+class Notices:
+    """Enters an owner's notices in the ledger."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    async def require_epoch(self, key_id: str, epoch: int) -> None:
+        """The ledger takes notices about any key. Raises ``UNKNOWN_KEY`` and ``EPOCH``."""
+        await self._session.certified(self._session.connection("owner"), key_id, epoch)
+
+    def shared_report(self) -> AbstractContextManager[Report | None]:
+        """One report for several calls of :func:`notify`."""
+        return notice_report()
+
+    async def send(self, notices: Sequence[DataNotice], owner: LoadedKeys, report: Report | None) -> None:
+        changes, cluster_id = self._session.changes("owner"), self._session.profile.roster.cluster_id
+        with notice_report() if report is None else nullcontext(report) as into:
+            for notice in notices:
+                await _enter(into, changes, notice, owner, cluster_id)
+
+
+def _notices(session: Session) -> Notices:
+    return protocol_of(session.profile.roster).part(Notices)(session)
 
 
 def notice_report() -> Report:
@@ -117,7 +135,7 @@ async def _move(
     """Both sets have epochs with ids. Nothing is deregistered unless everything was registered."""
     try:
         for change, pairs in ((REGISTER, now - before), (DEREGISTER, before - now)):
-            with notice_report() if pairs and session.profile.roster.cluster_id else nullcontext() as report:
+            with _notices(session).shared_report() if pairs else nullcontext() as report:
                 for epoch in sorted({epoch for epoch, _ in pairs}):
                     files = [file_id for of, file_id in pairs if of == epoch]
                     await notify(session, key_id, epoch, change, files, report=report, as_of=as_of)
@@ -147,7 +165,7 @@ async def tracked_move(
     found, ending = old.found, list[str]()
     body: BodyCheck | None = None
     if found.sealed is None:
-        ending += [found.content_id] if session.profile.roster.cluster_id else []
+        ending += [found.content_id] if protocol_of(session.profile.roster).content_ids else []
         body = BodyCheck(changed, found) if await may_end_header_id(session, found) else None
     made = await write(body)
     # The key has opened another header than the one that was read: someone has exchanged the file.
@@ -164,7 +182,7 @@ async def tracked_move(
         else:
             _LOG.warning("%s is damaged, so epoch %d stays registered for its other copies.", changed, found.epoch)
     # A file whose header's id counts keeps it: a program of release 0.2 may have stored that id.
-    if made.sealed is None and session.profile.roster.cluster_id and body is None:
+    if made.sealed is None and protocol_of(session.profile.roster).content_ids and body is None:
         made = await asyncio.to_thread(old.rewrapped, changed, made)
         await remember(session, made)
     now = {(epoch, made.content_id or made.file_id) for epoch in made.epochs}

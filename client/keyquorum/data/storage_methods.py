@@ -126,7 +126,7 @@ class StorageMethods:
         store = Store(self._session)
         entry = await store.get(name)
         # The coordinator could send a removed data set, and leave the present one under a stolen epoch.
-        is_listed = name == entry.facts.name and await require_meant(self._session, entry.header)
+        is_listed = name == entry.facts.name and bool(await require_meant(self._session, entry.header))
         await require_listed_key(self._session, entry.header, is_listed=is_listed)
         if is_trusted(entry.header, await self._session.unlocked("owner")):
             header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)

@@ -16,6 +16,7 @@ from keyquorum.data.listing import Listing
 from keyquorum.data.meaning import is_trusted, require_meant
 from keyquorum.data.notices import notify, track
 from keyquorum.data.sealed.granted import grant_to_decrypt
+from keyquorum.legacy.protocol import protocol_of, skipped_if_older
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -126,30 +127,15 @@ class Store:
         """The header of a file to push, or the store's later one if the file's epoch is gone.
 
         Raises as :func:`kept_epoch` and :func:`require_not_erased`, and warns of an epoch that is not active."""
-        if not self._session.profile.roster.cluster_id:
-            return header
         try:
-            await self._check_epoch(header)
+            await _check_epoch(self._session, header)
         except StateError:
             with suppress(StateError):  # an old file can still repair the blocks of a data set that was rewrapped
                 if stored is not None and stored.key_id == header.key_id and stored.epoch > header.epoch:
-                    await self._check_epoch(stored)
+                    await _check_epoch(self._session, stored)
                     return stored
             raise
         return header
-
-    async def _check_epoch(self, header: DataSetHeader) -> None:
-        # A sealing key's file outlives its epoch. The coordinator could take data that only stolen seeds open.
-        found = await kept_epoch(self._session, header.key_id, header.epoch)
-        state = "retired" if self._session.profile.has_ended(header.key_id, header.epoch) else found.state
-        if state != "active":
-            await require_not_erased(self._session, found)
-            _LOG.warning(
-                "warning: this copy of %s is sealed to epoch %d of key %s, which is %s. A thief of that epoch's seeds"
-                " can read the upload. Move the stored copy with `keyquorum data rewrap %s`. For new data, run"
-                " `keyquorum key export` again.",
-                *(header.description.name, header.epoch, header.key_id, state, header.description.name),
-            )
 
     async def announce(
         self,
@@ -172,7 +158,7 @@ class Store:
         is_checked = rewrapped or is_trusted(header, me)
         if await self._has_retired_signer(header):
             header = await asyncio.to_thread(header.signed_by, me.identity)
-        if rewrapped and self._session.changes("owner") is not None:
+        if rewrapped and protocol_of(self._session.profile.roster).registers_before_rewrap:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])
             confirmed.add(header.epoch)
         try:
@@ -357,3 +343,18 @@ def _facts(header: DataSetHeader, *, complete: bool, created_at: int, earlier: s
         created_at=created_at,
         earlier_identity=earlier,
     )
+
+
+@skipped_if_older
+async def _check_epoch(session: Session, header: DataSetHeader) -> None:
+    # A sealing key's file outlives its epoch. The coordinator could take data that only stolen seeds open.
+    found = await kept_epoch(session, header.key_id, header.epoch)
+    state = "retired" if session.profile.has_ended(header.key_id, header.epoch) else found.state
+    if state != "active":
+        await require_not_erased(session, found)
+        _LOG.warning(
+            "warning: this copy of %s is sealed to epoch %d of key %s, which is %s. A thief of that epoch's seeds"
+            " can read the upload. Move the stored copy with `keyquorum data rewrap %s`. For new data, run"
+            " `keyquorum key export` again.",
+            *(header.description.name, header.epoch, header.key_id, state, header.description.name),
+        )

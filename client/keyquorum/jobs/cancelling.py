@@ -22,7 +22,7 @@ async def enter_cancellation(session: Session, owner: LoadedKeys, job: Job) -> N
     changes = session.changes("owner")
     roster = session.profile.roster
     identity = owner.identity.public
-    if changes is None or not roster.is_at_least("0.4"):
+    if not roster.is_at_least("0.4"):
         _warn(job, "custodians take cancellations only under `oldest_release: 0.4`")
         return
     if identity not in (job.manifest.owner_identity, job.manifest.signer):

@@ -52,6 +52,7 @@ from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, key_for_team, pre
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
 from keyquorum.jobs.watching import events_of
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.deletion import JOB
@@ -185,7 +186,7 @@ class JobMethods:
         owner, connection = await self._session.unlocked("owner"), self._session.connection("owner")
         await epoch.require_usable(record)
         profile, root = self._session.profile, b""
-        apart = Apart(profile.state_dir, order.folder, allowed=bool(profile.roster.cluster_id))
+        apart = Apart(profile.state_dir, order.folder, allowed=protocol_of(profile.roster).attachments_apart)
         subjects, settings = await apart.plan(
             connection, owner, record, order.settings, order.report, provenance=bool(order.provenance)
         )
@@ -251,7 +252,7 @@ class JobMethods:
 
     async def _require_packed_epoch(self, job: JobBinding) -> None:
         """A packed job is encrypted already. A coordinator with the stolen seeds of an ended epoch must not get it."""
-        if not self._session.profile.roster.cluster_id:
+        if not protocol_of(self._session.profile.roster).by_ledger:
             return
         record = await self._session.key(job.key_id, job.epoch)
         if record.state == UNCONFIRMED:
@@ -297,8 +298,7 @@ class JobMethods:
         connection = self._session.connection("owner")
         job = prepared.binding
         waits, small = waiting(Stage.OPEN, 0, report), SMALL_BYTES
-        # Coordinators of earlier releases take a job only in a call of its own, and may ignore parts of it.
-        in_one_call = bool(self._session.profile.roster.cluster_id) and not root
+        in_one_call = protocol_of(self._session.profile.roster).short_calls and not root
         if not in_one_call:
             accepted = await connection.unary(connection.jobs.Submit, request, waits=waits)
             job_from_wire(accepted, owner.owner_identity, job.job_id)
@@ -332,7 +332,7 @@ class JobMethods:
         await epoch.require_usable(record)
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
-        others = candidates_of(opened) if self._session.profile.roster.cluster_id else ()  # 0.2 cannot read them
+        others = candidates_of(opened) if protocol_of(self._session.profile.roster).candidates else ()
         state = await send(connection, owner, prepared, apart, opened.key, report, opened.confirmed, others, small)
         return SubmittedJob(
             job=state,
@@ -346,7 +346,7 @@ class JobMethods:
         )
 
     def _warn(self, job_id: str, opened: Combination) -> None:
-        if opened.others and not opened.missing and self._session.profile.roster.cluster_id:
+        if opened.others and not opened.missing and protocol_of(self._session.profile.roster).candidates:
             _LOG.warning("warning: job %s: %s. The job runs whichever of them lied", job_id, opened.doubt)
         elif not opened.confirmed:
             _LOG.warning(
@@ -478,7 +478,7 @@ class JobMethods:
         """
         began, limit = time.monotonic(), seconds(timeout, "timeout")
         until, job, early = time.time() + limit, job_id_of(job_id), None
-        if progress is None and limit > 2 * _SOON_SECONDS and self._session.profile.roster.cluster_id:
+        if progress is None and limit > 2 * _SOON_SECONDS and protocol_of(self._session.profile.roster).short_calls:
             early = await self._outcome_soon(job)
         if early is None:
             await self._wait(job, timeout, progress or silent, time.monotonic() - began)

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 
+from keyquorum.cluster.report import Report
 from keyquorum.cluster.session import Session
+from keyquorum.data.notices import Notices
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import DataNotice
@@ -17,10 +21,22 @@ from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 
-__all__ = ["record_notice", "require_receipts", "revoke_grant"]
+__all__ = ["OlderNotices", "require_receipts", "revoke_grant"]
 
 
-async def record_notice(session: Session, notice: DataNotice, owner: LoadedKeys) -> None:
+class OlderNotices(Notices):
+    async def require_epoch(self, key_id: str, epoch: int) -> None:
+        """The custodians refuse a notice about an epoch that they lack."""
+
+    def shared_report(self) -> AbstractContextManager[Report | None]:
+        return nullcontext()
+
+    async def send(self, notices: Sequence[DataNotice], owner: LoadedKeys, report: Report | None) -> None:
+        for notice in notices:
+            await _record_notice(self._session, notice, owner)
+
+
+async def _record_notice(session: Session, notice: DataNotice, owner: LoadedKeys) -> None:
     """Send a data notice to the custodians. Raises ``NO_QUORUM`` unless a quorum signs receipts."""
     profile, connection = session.profile, session.connection("owner")
     custodians = {each.id: each.identity for each in profile.roster.custodians}

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.progress import ProgressCallback, silent
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum.prepare.budget import PrivacyLedger, ledger_path
 from keyquorum.prepare.extra import require
 from keyquorum.prepare.pipeline import KeySettings, Pipeline, load_pipeline
@@ -107,11 +108,12 @@ def _keys(
 
     with Client(profile, passphrase=passphrase) as client:
         # Only without a number is it a request for new data, which no retired epoch serves.
-        epoch, pinned = settings.epoch, client.profile.roster
-        if epoch is None and not pinned.cluster_id:
+        epoch = settings.epoch
+        if epoch is None and not protocol_of(client.profile.roster).marks_new_data:
             newest = client.key(settings.key)
             newest.require_confirmed()
-            epoch = None if client.profile.roster.cluster_id else newest.epoch  # the look-up can bring a roster
+            # The look-up can bring a roster.
+            epoch = None if protocol_of(client.profile.roster).marks_new_data else newest.epoch
         derived = client.derive_key(
             "tokenize",
             name,

@@ -72,10 +72,9 @@ async def test_a_void_certificate_is_not_learned(scene, monkeypatch):
         task = asyncio.create_task(scene.run(plan))
         await signed.wait()
         await asyncio.sleep(0.5)
-        real_cancel = Ceremonies._cancel_in_ledger
 
         async def only_in_ledger(self, ceremony_id, why="", *, now):
-            await real_cancel(self, ceremony_id, now)
+            await self._outcomes.cancel(ceremony_id, self._operators[0].identity, now)
 
         monkeypatch.setattr(Ceremonies, "cancel", only_in_ledger)
         await client.ceremony_cancel(plan.ceremony_id)

@@ -104,7 +104,7 @@ def test_a_retirement_in_a_fork_is_not_verified(tmp_path):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("delay", [0, 3.2])
 def test_the_console_shows_the_warning_of_a_slow_rotation(tmp_path, monkeypatch, delay):
-    from keyquorum.admin.operators import ceremonies
+    from keyquorum.admin.operators import outcomes
     from keyquorum.console.app import _view
     from keyquorum.console.key_orders import KeyOrders
 
@@ -112,8 +112,7 @@ def test_the_console_shows_the_warning_of_a_slow_rotation(tmp_path, monkeypatch,
         c, liar = witnessed(world)
         c.ledger.enter(certificate := Make.rotate(c, "key-1").confirm().certificate)
         vouch(c, c.ids[1:], keys=["w1"])
-        monkeypatch.setattr(ceremonies, "Changes", lambda *_: liar.changes())
-        kind = next(each for each in vars(ceremonies).values() if hasattr(each, "_require_decided"))
+        monkeypatch.setattr(outcomes, "Changes", lambda *_: liar.changes())
         key = SimpleNamespace(
             key_id="key-1", epoch=1, state="active", created_at=1, quorum=c.quorum, custodians=c.ids, absent=()
         )
@@ -122,7 +121,9 @@ def test_the_console_shows_the_warning_of_a_slow_rotation(tmp_path, monkeypatch,
         async def rotate(*_, **__):
             await asyncio.sleep(delay)
             key.epoch = 2
-            await kind._require_decided(Mock(), SimpleNamespace(plan=key, digest=name_of(certificate).digest))
+            await outcomes.NewEpoch._require_decided(
+                Mock(), SimpleNamespace(plan=key, digest=name_of(certificate).digest)
+            )
             return key
 
         client = SimpleNamespace(profile=Mock(quorum=c.quorum), key=AsyncMock(return_value=key), key_rotate=rotate)

@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, Mock, patch
 import pytest
 from sqlalchemy import delete, func, select
 
-from keyquorum.admin.operators.ceremonies import Ceremonies
+from keyquorum.admin.operators.outcomes import NewEpoch
 from keyquorum.cli import run
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.keys import record
@@ -88,7 +88,7 @@ async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(
 
 
 async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_and_fresh(scene, monkeypatch):
-    asked, honest, replayed = [], Ceremonies._require_decided, {}
+    asked, honest, replayed = [], NewEpoch._require_decided, {}
 
     async def ask_again(self, made):
         asked.append(made.plan.epoch)
@@ -101,11 +101,11 @@ async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_
         replayed.update({} if replayed else stated)
         return ceremony_event(dataclasses.replace(progress, statements=replayed if lie == "older" else stated))
 
-    monkeypatch.setattr(Ceremonies, "_require_decided", ask_again)
+    monkeypatch.setattr(NewEpoch, "_require_decided", ask_again)
     monkeypatch.setattr("keyquorum_coordinator.api.services.ceremony_event", event)
     async with connect(scene) as client:
         for lie in ("none", "one is missing", "older", "late"):
-            monkeypatch.setattr("keyquorum.admin.operators.ceremonies._EARLY_SECONDS", -1 if lie == "late" else 3600)
+            monkeypatch.setattr("keyquorum.admin.operators.outcomes._EARLY_SECONDS", -1 if lie == "late" else 3600)
             await client.key_rotate("key-1")
     assert asked == [3, 4, 5]
 

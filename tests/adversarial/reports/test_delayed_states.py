@@ -59,7 +59,7 @@ async def test_last_event_held(scene, monkeypatch, then):
         await other.key_rotate("key-1")
         if then == "destroyed":
             await approved(scene, other.key_destroy("key-1", 2))
-        monkeypatch.setattr("keyquorum.admin.operators.ceremonies._EARLY_SECONDS", 0)
+        monkeypatch.setattr("keyquorum.admin.operators.outcomes._EARLY_SECONDS", 0)
         assert (await other.key("key-1", 2)).state == then
         go.set()
         assert (await task).state == then

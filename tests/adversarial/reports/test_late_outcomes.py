@@ -78,7 +78,7 @@ async def test_console_after_a_held_outcome(scene, monkeypatch, page):
         await getattr(orders, page)(Mock(method="POST", query_params=form))
         await asyncio.wait_for(held.wait(), 20)
         await approved(scene, other.key_destroy(key, epoch))
-        monkeypatch.setattr("keyquorum.admin.operators.ceremonies._EARLY_SECONDS", 0)
+        monkeypatch.setattr("keyquorum.admin.operators.outcomes._EARLY_SECONDS", 0)
         go.set()
         await (work := orders._orders[page, key]).wait(10)
         assert work.result.state == "destroyed"

@@ -97,6 +97,7 @@ def test_a_name_means_nothing_while_its_kept_changes_differ(own, command):
     change = name_of(last(c))
     assert ask(c, (), [change.digest]).confirmation(change.digest, restricts=True).outcome == "in force"
     session = SimpleNamespace(changes=lambda _: k, unlocked=AsyncMock(return_value=own.hospital))
+    session.profile = SimpleNamespace(roster=own.committee.roster)
     with pytest.raises(KeyquorumError):
         asyncio.run(require_meant(session, own.header))
     continued(own, before)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.operators import ceremonies
+from keyquorum.admin.operators import outcomes
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.changes.waiting import Waited
@@ -69,9 +69,9 @@ def test_only_a_decided_outcome_is_too_late_to_cancel(committee, monkeypatch, is
     c, names = committee, committee.ids if is_decided else committee.ids[:2]
     make = Make.rotate(c, "key-1").confirm()
     enter(c, make.certificate, names=names, cosigners=names)
-    monkeypatch.setattr(ceremonies, "Changes", lambda *_: SimpleNamespace(read=read, enter=withhold))
-    operator = ceremonies.Ceremonies(None, SimpleNamespace(roster=c.roster), [c.operator])
-    cancelling = operator._cancel_in_ledger(make.plan.ceremony_id, int(c.clock()))
+    monkeypatch.setattr(outcomes, "Changes", lambda *_: SimpleNamespace(read=read, enter=withhold))
+    ledger = outcomes.Outcomes(None, SimpleNamespace(roster=c.roster))
+    cancelling = ledger.cancel(make.plan.ceremony_id, c.operator.identity, int(c.clock()))
     refused(Reason.STATE if is_decided else Reason.LEDGER_UNWITNESSED, asyncio.run, cancelling)
 
 

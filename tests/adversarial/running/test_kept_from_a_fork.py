@@ -24,6 +24,7 @@ def is_meant(c, digest, names):
     coordinator.names, header = names, coordinator.header(digest)
     header.description.owner = "alice"
     session = SimpleNamespace(changes=lambda _: coordinator, unlocked=AsyncMock(return_value=c.owner))
+    session.profile = SimpleNamespace(roster=c.roster)
     try:
         asyncio.run(require_meant(session, header))
     except KeyquorumError:

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.operators.ceremonies import Ceremonies
+from keyquorum.admin.operators.outcomes import NewEpoch
 from keyquorum.cluster.changes import Reading
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.epochs import key_topic
@@ -41,9 +41,9 @@ def test_a_decided_rotation(five, monkeypatch, lie):
         edits = {others[0]: denial, others[1]: denial, behind: {}}
     reading = Reading(stated(five, Question("0" * 32, (topic.tag,), (made.digest,)), edits), {})
     changes = Mock(ask=AsyncMock(return_value=reading))
-    monkeypatch.setattr("keyquorum.admin.operators.ceremonies.Changes", lambda *_: changes)
+    monkeypatch.setattr("keyquorum.admin.operators.outcomes.Changes", lambda *_: changes)
     with pytest.raises(KeyquorumError, match=NOT_KNOWN):
-        asyncio.run(Ceremonies(Mock(), Mock(roster=five.roster), ())._require_decided(made))
+        asyncio.run(NewEpoch(Mock(), Mock(roster=five.roster))._require_decided(made))
 
 
 @pytest.mark.sampled(1)

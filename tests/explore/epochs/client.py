@@ -16,7 +16,7 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 from keyquorum.admin import key_methods
-from keyquorum.admin.operators import ceremonies
+from keyquorum.admin.operators import outcomes
 from keyquorum.cluster import held_epochs, keys, report
 from keyquorum_core.changes import agreement
 from keyquorum_core.changes.agreement import Outcome, Statements
@@ -192,10 +192,9 @@ class Client:
         patch.setattr(agreement, "Statement", SimpleNamespace(verify=lambda statement, _: statement))
         patch.setattr(report, "_LOG", SimpleNamespace(warning=lambda *_: None))
         patch.setattr(keys, "_PAUSES", ())
-        for module in (keys, ceremonies):
+        for module in (keys, outcomes):
             patch.setattr(module, "Changes", lambda *_: self)
-        for module in (key_methods, held_epochs):
-            patch.setattr(module, "asyncio", _Now)
+        patch.setattr(held_epochs, "asyncio", _Now)
         for name in ("fetch_key", "_all_pages", "get_key", "all_as_stated", "_ask", "_as_stated", "_not_newest"):
             patch.setattr(keys, name, getattr(self, f"_{name.lstrip('_')}"))
         patch.setattr(held_epochs, "held_epochs", self._held_epochs)
@@ -292,7 +291,7 @@ class Client:
 
     async def _done(self, claim: Shown, passed: Sequence[Disk]) -> Outcome:
         self._passed = claim.epoch, passed
-        await ceremonies.Ceremonies(self._connection, self._profile, ())._require_decided(claim.epoch.certificate)
+        await outcomes.NewEpoch(self._connection, self._profile)._require_decided(claim.epoch.certificate)
         return self._last.confirmation(claim.epoch.digest).outcome
 
     def _record(self, shown: Shown) -> keys.KeyRecord:

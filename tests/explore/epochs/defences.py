@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import CodeType
 from typing import NamedTuple
 
-from keyquorum.admin.operators.ceremonies import Ceremonies
+from keyquorum.admin.operators.outcomes import NewEpoch
 from keyquorum.cluster import held_epochs, keys
 from keyquorum.cluster.held_epochs import HeldEpochs
 from keyquorum_core.changes import agreement, epochs
@@ -30,7 +30,7 @@ _VERDICTS = (
     keys.may_be_older,
     keys.imported_newest,
     keys.is_imported_as_newest,
-    Ceremonies._require_decided,
+    NewEpoch._require_decided,
     agreement._why_not,
 )
 
@@ -97,14 +97,16 @@ DEFENCES = {
     "only the newest is returned": Defence(keys.get_key, "epoch is None and not is_newest", "False", _ROTATED),
     "also if it is remembered": Defence(keys.if_still_newest, "is_newest and ", "", _ROTATED),
     # The client, about lists and outcomes.
-    "a gap is looked into": Defence(held_epochs.all_epochs, "len(numbers) == max(numbers)", "True", _ROTATED),
+    "a gap is looked into": Defence(
+        held_epochs.KeyLists.complete_epochs, "len(numbers) == max(numbers)", "True", _ROTATED
+    ),
     "a quorum lacks a missing epoch": Defence(
         HeldEpochs.with_hidden_epochs, "if not self.", "if 0 and self.", _ROTATED
     ),
     "a quorum lacks a missing key": Defence(HeldEpochs.with_hidden, "if not self.", "if 0 and self.", _NEW),
     "an epoch hides no later one": Defence(HeldEpochs.with_hidden, "key_id: each.epoch for", "key_id: 9 for", _ROTATED),
     "nor in the list of epochs": Defence(held_epochs._has_active, 'each.state == "active"', "True", _OLD_ROTATED),
-    "done means decided": Defence(Ceremonies._require_decided, "Needs.DECISION", "Needs.LEDGER", _NEW),
+    "done means decided": Defence(NewEpoch._require_decided, "Needs.DECISION", "Needs.LEDGER", _NEW),
     "in force means everywhere": Defence(
         agreement._why_not, "not restricts and digest not in", "0 and digest in", _NEW
     ),

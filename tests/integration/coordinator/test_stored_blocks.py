@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from obstore.store import AzureStore, GCSStore
 
 from keyquorum.data.store import Store
+from keyquorum.legacy.changes import NoChanges
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects
@@ -231,7 +232,9 @@ async def test_an_owner_accepts_no_other_data_set_from_the_coordinator(lie, expe
     answer = pb.StoredDataSet(header=header_of(**lie).encoded)
     lying = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer))
     keys = AsyncMock(return_value=SimpleNamespace(name="alice", identity=ALICE, owner_identity=ALICE.public))
-    session = SimpleNamespace(connection=lambda role: lying, unlocked=keys, inherited=(), changes=lambda role: None)
+    profile = Mock(roster=Mock(cluster_id="", custodians=()))
+    session = SimpleNamespace(connection=lambda role: lying, unlocked=keys, inherited=(), profile=profile)
+    session.changes = lambda role: NoChanges(lying, profile)
     assert await reason(Store(session).get("cohort")) == expected
 
 

@@ -17,7 +17,7 @@ from tests.support.scenes.transitions import DAY, approve, continue_log, enter_o
 
 
 def session_of(c):
-    return SimpleNamespace(changes=lambda _: Coordinator(c))
+    return SimpleNamespace(changes=lambda _: Coordinator(c), profile=SimpleNamespace(roster=c.roster))
 
 
 def limit(c, keys, oldest):

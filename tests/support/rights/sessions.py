@@ -89,5 +89,7 @@ def client(committee, names):
 
     changes = SimpleNamespace(read=read, ask=read, about_owner=about_owner)
     return TransferMethods(
-        SimpleNamespace(changes=lambda _: changes, profile=SimpleNamespace(operator=None, owner=None))
+        SimpleNamespace(
+            changes=lambda _: changes, profile=SimpleNamespace(roster=committee.roster, operator=None, owner=None)
+        )
     )

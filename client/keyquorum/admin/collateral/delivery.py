@@ -11,6 +11,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.report import Needs, Report
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
@@ -44,7 +45,8 @@ async def exchange(profile: Profile, folder: Folder, *, publish: bool) -> dict[s
             if time.time() - path.stat().st_mtime > _FORGET_AFTER:
                 (folder.bundles / f"worker.{path.stem}.json").unlink(missing_ok=True)
                 path.unlink()
-        if publish and profile.roster.cluster_id and (why := await _enter(connection, profile, folder.appointment)):
+        enters = publish and protocol_of(profile.roster).by_ledger
+        if enters and (why := await _enter(connection, profile, folder.appointment)):
             refused["signer.json"] = why
         for path in sorted(folder.bundles.glob("*.json")) if publish else ():
             try:

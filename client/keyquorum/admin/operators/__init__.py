@@ -1,6 +1,7 @@
 """The operators' tasks: ceremonies, rosters, signed documents and drills.
 
 - ``ceremonies``: orders ceremonies, and follows them
+- ``outcomes``: asks the custodians what became of a ceremony
 - ``following``: follows a ceremony or a drill while the coordinator restarts
 - ``lineage``: the cluster id and the predecessor of a change, from the signer's files
 - ``orders``: reads and signs orders that need several operators

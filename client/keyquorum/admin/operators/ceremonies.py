@@ -9,24 +9,22 @@ epoch. A new epoch counts only when a quorum states that the ledger has decided 
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
 from keyquorum.admin.operators.following import follow
+from keyquorum.admin.operators.outcomes import NewEpoch, Outcomes
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.held_epochs import require_held
-from keyquorum.cluster.keys import KeyRecord, all_as_stated, fetch_key, get_key, open_certificate, record_of
+from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, record_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage, silent
-from keyquorum.cluster.report import Needs, Report, in_words, newest_outcome
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
 from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import (
     MAX_SCHEDULED_GAP,
     NO_EPOCH,
@@ -39,23 +37,18 @@ from keyquorum_core.ceremony.plan import (
 )
 from keyquorum_core.ceremony.rebuild import REBUILD_RECEIPT_TYPE, RebuildReceipt, check_rebuilt
 from keyquorum_core.ceremony.states import MAKING, Kind
-from keyquorum_core.changes.cancellations import COMPLETED, Cancellation, ceremony_topic
-from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.crypto.hpke import Suite, suite_available
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_protos.v1.changes_pb2 import StateResponse
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, parts, shown, to_verify
+from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
 __all__ = ["Ceremonies", "CeremonyRecord", "Ended", "approval_step", "ceremony_record"]
 
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
-_EARLY_SECONDS = 10.0
 _ID = re.compile("[0-9a-f]{32}")
-_NOT_CANCELLED = "No quorum has confirmed a cancellation, so the ceremony may be done or may still complete."
 _PAGE = 50
 _MAX_PAGES = 20_000
 
@@ -124,43 +117,6 @@ class Ended:
             "wrong": dict(self.wrong),
             "note": self.note,
         }
-
-
-class _Early:
-    """The question about a new epoch that goes with its order. Custodians answer it when they activate the epoch."""
-
-    def __init__(self, changes: Changes, profile: Profile) -> None:
-        self._changes, self._profile = changes, profile
-        self.question = changes.early_question()
-        self._asked = time.monotonic()
-        self._opened: tuple[bytes, EpochCertificate] | None = None
-        self._stated = ""
-
-    def has_confirmed(self, digest: str) -> bool:
-        """Whether all custodians have just stated that this certificate is in force."""
-        return digest == self._stated and self._is_fresh()
-
-    def _is_fresh(self) -> bool:
-        # The coordinator could keep the statements or the outcome back, until the roster or the key has changed.
-        return time.monotonic() - self._asked <= _EARLY_SECONDS
-
-    def open(self, certificate: bytes) -> EpochCertificate:
-        """:func:`open_certificate`. Three reports bring the same one."""
-        if self._opened is None or self._opened[0] != certificate:
-            self._opened = certificate, open_certificate(certificate, self._profile)
-        return self._opened[1]
-
-    async def take(self, claimed: Claimed[pb.CeremonyEvent]) -> None:
-        if not self._is_fresh():
-            return
-        event = to_verify(claimed)
-        with suppress(KeyquorumError):  # then the custodians are asked again
-            digest = self.open(event.certificate).digest
-            # The certificate first comes alone, so that it is verified while the ledger decides.
-            if event.statements and await self._changes.in_force(
-                self.question, digest, as_claimed(StateResponse(statements=event.statements))
-            ):
-                self._stated = digest
 
 
 class Ceremonies:
@@ -319,8 +275,8 @@ class Ceremonies:
         payload = open_envelope(receipts.get(custodian, b""), REBUILD_RECEIPT_TYPE, identity, "receipt")
         receipt = RebuildReceipt.parse(payload)
         check_rebuilt(plan, receipt)
-        if order and self._profile.roster.cluster_id:  # an order that is sent again gets its old receipt
-            await require_held(self._connection, self._profile, custodian, key_id, plan.epoch)
+        if order:  # an order that is sent again gets its old receipt
+            await self._outcomes.require_rebuilt(plan)
         key = await get_key(self._connection, self._profile, key_id, plan.epoch)
         return Ended(
             plan.ceremony_id, plan.kind, key_id, plan.epoch, key, (custodian,), receipt.wrong, shown(event).note[:500]
@@ -334,51 +290,10 @@ class Ceremonies:
         try:
             ended = await self._destroy(plan, progress, order)
         except KeyquorumError as error:
-            decided = await self._erasure_decided(plan)
-            if decided is not None:
-                await self._note_erasure(plan)
-                raise decided from None
-            # The id must not come from the coordinator, which could name a decoy.
-            if self._profile.roster.cluster_id:
-                cancel = f"To be sure that it never happens, run `keyquorum key cancel {plan.ceremony_id}`."
-                error.next_step = f"{error.next_step.rstrip('.')}. {cancel}" if error.next_step else cancel
+            await self._outcomes.explain_failed_destruction(plan, error)
             raise
-        await self._note_erasure(plan)
+        await self._outcomes.note_erasure(plan)
         return ended
-
-    async def _note_erasure(self, plan: CeremonyPlan) -> None:
-        """End this client's kept keys of an erased epoch. No one could open what they encrypt."""
-        if not self._profile.roster.cluster_id:
-            return
-        # An epoch that was never imported can have a higher number than the newest one, which must stay usable.
-        if self._profile.has_ended(plan.key_id, plan.epoch - 1):
-            self._profile.note_end(plan.key_id, plan.epoch, plan.roster_digest)
-            return
-        with suppress(KeyquorumError):  # the look-up notes what a quorum states
-            await get_key(self._connection, self._profile, plan.key_id, plan.epoch)
-
-    async def _erasure_decided(self, plan: CeremonyPlan) -> KeyquorumError | None:
-        """The error for a destruction without all receipts, if a quorum states that it is decided all the same."""
-        if not self._profile.roster.cluster_id:
-            return None
-        topic, changes = epoch_topic(plan.key_id, plan.epoch), Changes(self._connection, self._profile)
-        with suppress(KeyquorumError):
-            own = ceremony_topic(plan.ceremony_id)
-            stated = (await changes.ask([topic], warns=False)).statements.decided(topic)
-            if stated.means == ERASED:
-                statements = (await changes.ask([topic, own], [stated.digest])).statements
-                # Custodians do not carry out an earlier erasure by policy if they keep a notice from a lost log.
-                is_spared = any(stated.digest in each.held_back for each in statements.valid.values())
-                if is_spared and own.read(statements.decided(own)) != COMPLETED:
-                    return None
-                found = newest_outcome(statements, stated.digest)
-                return UnavailableError(
-                    Reason.NO_QUORUM,
-                    f"receipts are missing, but the erasure of {plan.key_id} epoch {plan.epoch} {in_words(found)}",
-                    next_step="Each custodian erases the epoch as soon as it reads the ledger. Nothing can undo that.",
-                    details=dict(found.missing),
-                )
-        return None
 
     async def _destroy(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes) -> Ended:
         event = await self._run(plan, progress, order)
@@ -425,6 +340,7 @@ class Ceremonies:
 
     async def cancel(self, ceremony_id: str, why: str = "", *, now: int) -> CeremonyRecord:
         """Cancel a ceremony. This is refused after the step from which it must be completed."""
+        operator = self._operators[0].identity
         request = pb.CancelCeremonyRequest(ceremony_id=ceremony_id, why=why)
         try:
             record = ceremony_record(await self._connection.unary(self._connection.keys.CancelCeremony, request))
@@ -432,49 +348,27 @@ class Ceremonies:
             if not _ID.fullmatch(ceremony_id):
                 error.next_step = "Nothing was cancelled. `keyquorum key ceremonies` shows the whole id."
                 raise
-            # A coordinator can lose a ceremony for which custodians still have open consents.
-            if error.reason is Reason.NOT_FOUND and self._profile.roster.cluster_id:
-                await self._cancel_in_ledger(ceremony_id, now)
-                error.next_step = "The ledger has cancelled this id. If you mistyped it, your ceremony goes on."
-            elif self._profile.roster.cluster_id:  # the coordinator could write those words into its own error
-                error.next_step = f"{_NOT_CANCELLED} Check the id, and see `keyquorum cluster status`."
+            await self._outcomes.explain_failed_cancel(ceremony_id, operator, now, error)
             raise
         # The coordinator could have all signatures on the outcome, and enter it later.
-        if self._profile.roster.cluster_id:
-            await self._cancel_in_ledger(ceremony_id, now)
+        await self._outcomes.cancel(ceremony_id, operator, now)
         # It could also show another ceremony as the cancelled one.
         if record.ceremony_id != ceremony_id:
             message = "the coordinator answers with another ceremony"
             raise RefusedError(Reason.CEREMONY, message, expected=ceremony_id, actual=record.ceremony_id)
         return record
 
-    async def _cancel_in_ledger(self, ceremony_id: str, now: int) -> None:
-        """Raises ``STATE`` if the outcome came first, and ``LEDGER_UNWITNESSED`` while that is not known."""
-        changes, cancellation = Changes(self._connection, self._profile), Cancellation(ceremony_id)
-        signed = cancellation.sign(self._operators[0].identity, self._profile.roster, now)
-        what = f"the coordinator has stopped ceremony {ceremony_id}, and its cancellation"
-        step = "Cancel it again when the custodians are back. Until then, the coordinator could complete it."
-        too_late = StateError(Reason.STATE, f"ceremony {ceremony_id} can no longer be cancelled", actual=COMPLETED)
-        try:
-            with Report(Needs.DECISION, step, warns=False, reason=Reason.LEDGER_UNWITNESSED) as report:
-                if (await report.enter(changes, signed, what, restricts=True)).reached(Needs.DECISION):
-                    return
-                # If only a fork has the outcome, the operator must not give up.
-                stated = (await changes.read([cancellation.topic])).statements.decided(cancellation.topic)
-                if stated.means == COMPLETED:
-                    raise too_late
-        except KeyquorumError as error:
-            if error is not too_late:  # the coordinator's own advice could say that nothing more is needed
-                error.next_step = step
-            raise
-
     # -- shared steps -------------------------------------------------------------------------------------------------
+
+    @property
+    def _outcomes(self) -> Outcomes:
+        return protocol_of(self._profile.roster).part(Outcomes)(self._connection, self._profile)
 
     async def _follow_roster(self, *keys: str) -> None:
         """An order counts only under the custodians' present roster."""
-        if self._profile.roster.cluster_id:
-            with suppress(KeyquorumError):  # the order itself reports what is wrong
-                await Changes(self._connection, self._profile).about_keys((), (), keys, quorum_only=True)
+        changes = protocol_of(self._profile.roster).part(Changes)(self._connection, self._profile)
+        with suppress(KeyquorumError):  # the order itself reports what is wrong
+            await changes.about_keys((), (), keys, quorum_only=True)
 
     def _plan(
         self,
@@ -510,7 +404,7 @@ class Ceremonies:
         signers = open_plan(order, roster.operator_identities(), 1).signers
         if len(signers) >= roster.operator_threshold:
             return
-        needs_all = plan.kind is Kind.DESTROY or (plan.kind is Kind.REPLACE and not roster.cluster_id)
+        needs_all = plan.kind in protocol_of(roster).threshold_ceremonies
         what = str(plan.kind) if needs_all else ""
         if plan.kind in MAKING and plan.certificate not in ("", NO_EPOCH):
             before = hint(await fetch_key(self._connection, self._profile, plan.key_id))
@@ -528,11 +422,9 @@ class Ceremonies:
 
     async def make(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> KeyRecord:
         """Run the ceremony for a new epoch, and verify the epoch's certificate."""
-        early = (
-            _Early(Changes(self._connection, self._profile), self._profile) if self._profile.roster.cluster_id else None
-        )
+        new = protocol_of(self._profile.roster).part(NewEpoch)(self._connection, self._profile)
         try:
-            event = await self._run(plan, progress, order, early)
+            event = await self._run(plan, progress, order, new)
         except KeyquorumError as error:  # a cancelled ceremony may have used the epoch's number already
             again = renumbered(plan, error)
             if again is None:
@@ -542,9 +434,9 @@ class Ceremonies:
                 error.next_step = f"Make a new order with `keyquorum key rotate --epoch {again.epoch} --out FILE`."
                 raise
             plan = again
-            event = await self._run(plan, progress, b"", early)
+            event = await self._run(plan, progress, b"", new)
         certificate = to_verify(event).certificate
-        made = open_certificate(certificate, self._profile) if early is None else early.open(certificate)
+        made = new.open(certificate)
         if made.plan != plan:
             raise RefusedError(
                 Reason.CEREMONY,
@@ -552,23 +444,9 @@ class Ceremonies:
                 expected=plan.digest,
                 actual=made.plan.digest,
             )
-        # The coordinator could keep the complete certificate from the custodians.
-        if early is not None and not early.has_confirmed(made.digest):
-            await self._require_decided(made)
-        elif early is not None:
-            self._profile.note_end(plan.key_id, plan.epoch - 1, plan.roster_digest)
         message = pb.Key(key_id=plan.key_id, epoch=plan.epoch, state="active", certificate=certificate)
         message.stale.extend(made.absent)
-        record = record_of(message, made)
-        # An order can be sent again, and the coordinator can hold the outcome back, until the epoch is retired.
-        if early is not None and (order or not early.has_confirmed(made.digest)):
-            try:
-                (record,) = await all_as_stated(self._connection, self._profile, [record])
-            except KeyquorumError as error:
-                error.message = f"epoch {plan.epoch} is decided, but its present state is not known: {error.message}"
-                error.next_step = f"Do not order it again. Run `keyquorum key show {plan.key_id}`."
-                raise
-        return record
+        return await new.confirm(made, record_of(message, made), may_be_repeated=bool(order))
 
     async def _require_near(self, again: CeremonyPlan) -> None:
         """No one has signed the number that an error asks for. A liar could have the last permitted one used up."""
@@ -586,37 +464,23 @@ class Ceremonies:
                 " more operators may have to sign.",
             )
 
-    async def _require_decided(self, made: EpochCertificate) -> None:
-        """Raise ``LEDGER_UNWITNESSED`` unless a quorum states that the certificate is decided."""
-        plan = made.plan
-        step = f"Do not rely on it until `keyquorum key show {plan.key_id}` shows it as active."
-        try:
-            statements = (await Changes(self._connection, self._profile).ask([], [made.digest])).statements
-        except UnavailableError as error:
-            error.message = f"the outcome of ceremony {plan.ceremony_id} is not known yet: {error.message}"
-            error.next_step = step
-            raise
-        with Report(Needs.DECISION, step, reason=Reason.LEDGER_UNWITNESSED) as report:
-            report.take(statements, made.digest, f"epoch {plan.epoch} of key {plan.key_id}")
-        self._profile.note_end(plan.key_id, plan.epoch - 1, statements.roster)
-
     async def _run(
         self,
         plan: CeremonyPlan,
         progress: ProgressCallback,
         order: bytes = b"",
-        early: _Early | None = None,
+        new: NewEpoch | None = None,
     ) -> Claimed[pb.CeremonyEvent]:
         """Order the ceremony and follow it to its end. If the connection breaks, the same plan is sent again."""
         request = pb.RunCeremonyRequest(plan=order or self.sign(plan), brief=True, silent=progress is silent)
         await self._check_signers(plan, request.plan)
-        if early is not None:
-            request.nonce, request.history = early.question.nonce, early.question.history
+        if new is not None:
+            new.ask_with(request)
         step = (
             f"The ceremony can still complete. When the coordinator is back, run `keyquorum key show {plan.key_id}` and"
             f" `keyquorum key ceremonies {plan.key_id}`."
         )
-        attempt = partial(self._follow, plan, request, progress, early)
+        attempt = partial(self._follow, plan, request, progress, new)
         return await follow(self._connection, attempt, f"ceremony {plan.ceremony_id}", step)
 
     async def _follow(
@@ -624,7 +488,7 @@ class Ceremonies:
         plan: CeremonyPlan,
         request: pb.RunCeremonyRequest,
         progress: ProgressCallback,
-        early: _Early | None,
+        new: NewEpoch | None,
     ) -> Claimed[pb.CeremonyEvent]:
         connection = self._connection
         stream = connection.stream(connection.keys.RunCeremony, request, timeout=_CEREMONY_SECONDS)
@@ -636,8 +500,8 @@ class Ceremonies:
                 progress(Progress(Stage.CEREMONY, event.done, event.total, detail, event.step[:16]))
                 if event.step == "done" and (event.certificate or plan.kind not in MAKING):
                     return claimed
-                if event.certificate and early is not None:
-                    await early.take(claimed)
+                if event.certificate and new is not None:
+                    await new.take(claimed)
         raise RefusedError(Reason.CEREMONY, "the ceremony ended, but the coordinator sent no outcome")
 
     async def _receipts(self, plan: CeremonyPlan) -> dict[str, bytes]:

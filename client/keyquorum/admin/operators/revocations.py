@@ -2,7 +2,7 @@
 
 docs/spec/revocations.md describes the document. An operator signs the whole list each time. So the current document is
 verified first: the coordinator must not be able to add entries. Only the custodians' statements show which version is
-the newest. Under a roster without a cluster id, there are none.
+the newest.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.report import Needs, Report, absence_outcome, newest_outcome
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.agreement import Confirmation, Statements
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
@@ -33,12 +34,14 @@ from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 __all__ = [
     "CustodianHas",
     "HeldRevocations",
+    "RevocationLists",
     "body_after_void",
     "document_in",
     "fetch",
     "hand_over",
     "open_revocations",
     "reported",
+    "revocation_lists",
     "successor",
 ]
 
@@ -234,7 +237,7 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
     """Fetch the newest document of the coordinator and the ledger. Raises the errors of :func:`open_revocations`."""
     found = await connection.unary(connection.revocations.Get, pb.GetRevocationsRequest())
     try:
-        held, cluster_id = reported(found, await document_in(found, profile)), profile.roster.cluster_id
+        held = reported(found, await document_in(found, profile))
     except RefusedError as error:
         lapsed = await asyncio.to_thread(_of_earlier_operators, to_verify(found).document, profile)
         if lapsed is None:
@@ -242,9 +245,31 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
                 error.next_step = f"If an operator has left, {_SIGN_AGAIN}."
             raise
         return await _from_ledger(Changes(connection, profile), lapsed)
-    if not cluster_id:
-        return held
-    changes, document = Changes(connection, profile), held.document
+    return await revocation_lists(connection, profile).newest(held)
+
+
+class RevocationLists:
+    """Compares the operators' lists with the ledger, and enters them."""
+
+    def __init__(self, connection: Connection, profile: Profile) -> None:
+        self._connection = connection
+        self._profile = profile
+
+    async def newest(self, held: HeldRevocations) -> HeldRevocations:
+        """The coordinator's list or the ledger's newer one, with what the custodians state."""
+        return await _with_ledger(Changes(self._connection, self._profile), self._profile, held)
+
+    async def hand_over(self, envelope: bytes, after: HeldRevocations | None) -> HeldRevocations:
+        """See :func:`hand_over`."""
+        return await hand_over(self._connection, self._profile, envelope, after)
+
+
+def revocation_lists(connection: Connection, profile: Profile) -> RevocationLists:
+    return protocol_of(profile.roster).part(RevocationLists)(connection, profile)
+
+
+async def _with_ledger(changes: Changes, profile: Profile, held: HeldRevocations) -> HeldRevocations:
+    cluster_id, document = profile.roster.cluster_id, held.document
     # The next list would take over the entries of a pilot cluster with the same name and operators.
     if document is not None and not document.cluster_id and not await _was_upgraded(changes, profile):
         _LOG.warning("warning: the coordinator shows the revocations of another cluster. They are ignored")

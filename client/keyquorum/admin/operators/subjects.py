@@ -14,6 +14,7 @@ from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_from
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import Session
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -74,8 +75,8 @@ async def resolve(session: Session, target: str, text: str) -> tuple[str, ...]:
 
     Raises ``NOT_FOUND`` if no one knows it, and ``MALFORMED`` if it is ambiguous or cannot be looked up.
     """
-    changes, asked = session.changes("operator"), f"{target} {text}"
-    statements = None if changes is None else await changes.about_subject(asked)
+    asked = f"{target} {text}"
+    statements = await session.changes("operator").about_subject(asked)
     stated = _stated(statements, asked)
     if stated:
         found = unambiguous(target, text, stated)
@@ -93,12 +94,11 @@ async def resolve(session: Session, target: str, text: str) -> tuple[str, ...]:
             )
     elif TARGETS[target].fullmatch(text):
         # One custodian can have a policy or a quarantine of its own, and only the coordinator has a job that waits.
-        has_it = statements is not None and any(text in each.subjects for each in statements.valid.values())
+        has_it = any(text in each.subjects for each in statements.valid.values())
         if has_it or hint(await _ask_coordinator(session, target, text)).known:
             return _unconfirmed(target, text)
     if stated is None:  # a revocation must be possible while custodians are away
-        why = "no quorum of custodians agrees on it" if changes else "the roster names no oldest release"
-        return require_exact(target, text, why)
+        return require_exact(target, text, protocol_of(session.profile.roster).no_statement)
     raise StateError(
         Reason.NOT_FOUND,
         f"no custodian knows this {target}, and neither does the coordinator",
@@ -110,7 +110,7 @@ async def resolve(session: Session, target: str, text: str) -> tuple[str, ...]:
 async def stated_owners(session: Session, text: str) -> tuple[str, ...]:
     """The fingerprints that a quorum states for a name or a digest, also revoked ones. Raises ``NO_QUORUM``."""
     changes, asked = session.changes("operator"), f"owner {text}"
-    return () if changes is None else (await changes.about_subject(asked)).agreed(asked, lambda each: each.subjects)
+    return (await changes.about_subject(asked)).agreed(asked, lambda each: each.subjects)
 
 
 async def identity_with(session: Session, digest: str) -> PublicIdentity | None:
@@ -151,7 +151,7 @@ def _unconfirmed(target: str, subject: str) -> tuple[str, ...]:
 
 async def _warn_if_retired(session: Session, fingerprint: str) -> None:
     try:
-        if (changes := session.changes("operator")) and (steps := await steps_from(changes, fingerprint)):
+        if steps := await steps_from(session.changes("operator"), fingerprint):
             _LOG.warning(
                 "warning: this identity is retired. Its grants and services go on, because %s (%s) acts for it",
                 *(steps[-1].heir, steps[-1].heir_fingerprint[:16]),
@@ -160,10 +160,9 @@ async def _warn_if_retired(session: Session, fingerprint: str) -> None:
         _LOG.warning("warning: no quorum states whether this identity is retired. If so, its grants and services go on")
 
 
-def _stated(statements: Statements | None, asked: str) -> tuple[str, ...] | None:
-    if statements is not None:
-        with suppress(UnavailableError):
-            return statements.agreed(asked, lambda each: each.subjects)
+def _stated(statements: Statements, asked: str) -> tuple[str, ...] | None:
+    with suppress(UnavailableError):
+        return statements.agreed(asked, lambda each: each.subjects)
     return None
 
 

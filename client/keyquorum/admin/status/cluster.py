@@ -28,6 +28,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.known_keys import KnownKeys, Unconfirmed
 from keyquorum.cluster.keys import note_predecessors
 from keyquorum.cluster.profile import Profile
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.operators.roster import peek_roster_payload
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -215,7 +216,7 @@ async def cluster_status(
     message = shown(await connection.unary(connection.cluster.Status, request, patient=patient))
     stated = outlooks = None
     asked_under = profile.roster
-    if profile.roster.cluster_id:
+    if protocol_of(profile.roster).by_ledger:
         reading, outlooks = await ask(Changes(connection, profile), profile, last.lists, patient=patient)
         asked_under = profile.roster
         stated = await asyncio.to_thread(Stated, profile.quorum, reading.statements, reading.attachments, last.lists)

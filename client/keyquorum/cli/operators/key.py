@@ -10,6 +10,7 @@ import typer
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.ui.durations import duration, in_words
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
@@ -145,7 +146,7 @@ def show(
         output.emit(epochs[0].as_dict() | listed | {"dependents": [each.as_dict() for each in dependents]})
         return
     show_epoch(epochs[0])
-    if not client.profile.roster.cluster_id:
+    if not protocol_of(client.profile.roster).by_ledger:
         output.line("The roster names no oldest release, so the states are reported by the coordinator.")
     output.table(
         "Epochs",

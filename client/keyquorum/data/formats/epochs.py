@@ -44,12 +44,10 @@ async def require_not_erased(session: Session, epoch: KeyRecord) -> None:
     """Raise :class:`UnavailableError` (``NO_QUORUM``) unless a quorum knows of no erasure of this epoch."""
     from keyquorum_core.changes.real_epochs import ClaimedEpoch  # late, so that `data decrypt` starts quickly
 
-    if (changes := session.changes()) is None:
-        return
     # One corrupt custodian could deny an erasure, so that no quorum states it.
     key, number = epoch.key_id, epoch.epoch
     topic, claimed = epoch_topic(key, number), ClaimedEpoch(key, number, epoch.certificate_sha256)
-    statements = await changes.about_keys((topic,), (), (claimed.name,))
+    statements = await session.changes().about_keys((topic,), (), (claimed.name,))
     states = {name: each.topic(topic.tag) for name, each in statements.current.items() if not claimed.was_erased(each)}
     keeping = [name for name, each in states.items() if ERASED not in (each.newest_means, each.kept_means)]
     if not session.profile.quorum.is_qualified(keeping):

@@ -15,6 +15,7 @@ from keyquorum.data.formats.epochs import kept_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
 from keyquorum.data.sealed import opening
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed, replace_header
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable
@@ -105,7 +106,7 @@ async def sealing_key(session: Session, epoch: KeyRecord) -> SealingKey | None:
         to = await opening.sealing_key_of(session, epoch)
         to.require_confirmed()
     except KeyquorumError as error:
-        if not session.profile.roster.cluster_id:  # nodes of release 0.1 have no sealing keys
+        if not protocol_of(session.profile.roster).confirms_sealing_keys:
             logging.getLogger("keyquorum").warning(
                 "warning: key %s has no confirmed sealing key (%s), so a data key is used. Only the coordinator says"
                 " that epoch %d is the newest, until the operators raise the roster's oldest release",

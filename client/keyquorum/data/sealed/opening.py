@@ -16,6 +16,7 @@ from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.formats.epochs import warn_of_earlier_rule
 from keyquorum.data.key_requests import make_request, warn_if_recoverable
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
@@ -113,7 +114,7 @@ async def open_header(
         classification=about.classification,
         export_control=about.export_control,
         now=int(session.clock()),
-        new_data=new_data and bool(session.profile.roster.cluster_id),  # release 0.2 cannot read it
+        new_data=new_data and protocol_of(session.profile.roster).marks_new_data,
     )
     envelope = await asyncio.to_thread(sign_key_request, request, owner.identity)
     binding = SignedRequest(request, request.payload()).binding()

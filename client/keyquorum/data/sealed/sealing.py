@@ -26,6 +26,7 @@ from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading, writing
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.data.sealed.sources import Plaintext
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.body import (
@@ -83,7 +84,7 @@ def seal(
     """
     key = load_sealing_key(to, operators if fingerprint is None else fingerprint)
     key.require_current(int(time.time()))
-    if key.roster.cluster_id:  # release 0.2 accepted such keys, and its clusters can have custodians that never sign
+    if protocol_of(key.roster).confirms_sealing_keys:
         key.require_confirmed()
     owner = unlock(Path(identity), "owner", None, passphrase)
     if team is not None:
@@ -115,7 +116,7 @@ def warn_if_unconfirmed(key: SealingKey) -> None:
         _LOG.warning(
             "warning: this sealing key is not confirmed, because custodians were missing or disagree. %s",
             "Data cannot be sealed to it. If some lied, a job or service gets no key."
-            if key.roster.cluster_id
+            if protocol_of(key.roster).confirms_sealing_keys
             else "If some lied, data cannot be opened without them. Keep the originals, or seal again later.",
         )
 
@@ -157,7 +158,7 @@ class Sealer:
         self._owner = owner
         self._progress = progress
         self._total = 0
-        self._large_hash = "blake3" if to.roster.cluster_id else None  # nodes of release 0.2 know only SHA-256
+        self._large_hash = protocol_of(to.roster).large_hash
 
     def seal(self, source: DataSource, out: DataSink) -> DataSetHeader:
         """Raises the errors of :func:`seal`."""

@@ -12,6 +12,7 @@ from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
 from keyquorum.data.notices import notice_report, notify
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.agreement import Stated
 from keyquorum_core.changes.owners import cipher_topic, kept, releasing
@@ -19,11 +20,11 @@ from keyquorum_core.changes.standing import revoked
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, slots_file
 from keyquorum_core.release.slots import Scope
 
-__all__ = ["CipherEpoch", "CipherState", "Epochs", "changes_of"]
+__all__ = ["CipherEpoch", "CipherState", "Epochs"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,18 +56,6 @@ class CipherState:
         return asdict(self)
 
 
-def changes_of(session: Session) -> Changes:
-    """Raises :class:`RefusedError` (``UNSUPPORTED``) if the ledger decides nothing in this cluster."""
-    changes = session.changes("owner")
-    if changes is None:
-        raise RefusedError(
-            Reason.UNSUPPORTED,
-            "small secrets need a roster that names an oldest release",
-            next_step="Ask the operators to finish the upgrade. `keyquorum cluster status` says how.",
-        )
-    return changes
-
-
 class Epochs:
     """The epochs of one key and name. ``owner`` is the identity whose topics count."""
 
@@ -75,12 +64,12 @@ class Epochs:
         self._scope = scope
         self._owner = owner
         self._file = slots_file(scope.owner, scope.name)
-        changes_of(session)  # refuses a cluster whose ledger decides nothing
+        protocol_of(session.profile.roster).require("small secrets")
 
     @property
     def _changes(self) -> Changes:
         """A new one for each call, because each warns only once of a change."""
-        return changes_of(self._session)
+        return self._session.changes("owner")
 
     def _mark(self, owner: PublicIdentity, epoch: int) -> Topic:
         return kept(owner, self._scope.owner, self._scope.key_id, epoch, self._file)

@@ -17,6 +17,7 @@ from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, no_such_request, open_request
 from keyquorum.jobs.methods import JobMethods
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.approvals import (
     APPROVED,
     MAX_APPROVERS,
@@ -229,11 +230,8 @@ class ApprovalMethods:
         return await asyncio.to_thread(open_request, content, roster.cluster_id)
 
     def _changes(self) -> Changes:
-        changes = self._session.changes("owner")
-        if changes is None:
-            step = "The operators must set `oldest_release` in the roster; see docs/guides/operator/upgrading.md."
-            raise RefusedError(Reason.ROSTER, "this cluster's roster is too old for approvals", next_step=step)
-        return changes
+        protocol_of(self._session.profile.roster).require("approvals")
+        return self._session.changes("owner")
 
     async def _requests(self) -> list[Opened]:
         found, cluster_id = {}, self._session.profile.roster.cluster_id

@@ -20,6 +20,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.held_epochs import HeldEpochs
 from keyquorum.cluster.profile import Profile
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -57,7 +58,7 @@ class Regions:
             self._asked = time.monotonic() if self._known else -math.inf
         pairs = [self._spelled(each) for each in given]
         doubted = {(typed, other) for typed, other in pairs if typed != other} - self._confirmed
-        if doubted and profile is not None and profile.roster.cluster_id:
+        if doubted and profile is not None and protocol_of(profile.roster).by_ledger:
             reading = await Changes(connection, profile).status((), patient=True, outlook=False)
             reading.statements.agreed("the regions", lambda each: each.cluster_id)
             stated = await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})

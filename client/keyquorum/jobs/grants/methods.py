@@ -21,12 +21,13 @@ from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.foreign import read_foreign_folder
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.grants.named_data import GrantRecord, find_data, perhaps_foreign, resolve
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum.legacy.receipts import revoke_grant
 from keyquorum_core.datasets.code import code_digest, is_complete
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.bundle_names import check_name
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import sealing_pb2
@@ -110,7 +111,7 @@ class GrantMethods:
             nodes=nodes,
             review_outputs=owner.recipient.public if review_outputs else b"",
             decrypt=decrypt,
-            listed=not legacy and bool(self._session.profile.roster.cluster_id),
+            listed=not legacy and protocol_of(self._session.profile.roster).listed_grants,
         )
         if grant.not_after <= now:
             raise wrong("until", "a time in the future", until)
@@ -124,7 +125,7 @@ class GrantMethods:
 
     def _permits_legacy(self) -> bool:
         """Only the signed roster may select the weaker format. The coordinator could fake any error or version."""
-        if self._session.profile.roster.oldest_release:
+        if protocol_of(self._session.profile.roster).listed_grants:
             return False
         _LOG.warning(
             "warning: using the weaker format of release 0.2, because the roster permits that release. "
@@ -188,15 +189,8 @@ class GrantMethods:
             if (keys.role, keys.name) != ("owner", name):
                 raise wrong("identity", f"the public key file of owner {name}", f"that of {keys.role} {keys.name}")
             return keys.identity.fingerprint
-        if (changes := self._session.changes("owner")) is None:
-            raise RefusedError(
-                Reason.ROSTER,
-                f"custodians do not state the identity of {name}, because the roster names no oldest release",
-                next_step=f"Ask the operators to raise it. For a grant, you can give {name}'s public key file with"
-                " --identity. If the cluster still runs release 0.2, it accepts only grants made with --legacy.",
-            )
         check(PRINCIPAL, name, "owner name")
-        return (await changes.about_owner(name)).statements.fingerprint_of(name)
+        return (await self._session.changes("owner").about_owner(name)).statements.fingerprint_of(name)
 
     async def grant_digest(
         self, folder: str | os.PathLike[str], *, data: str | None = None, legacy: bool | None = None
@@ -239,7 +233,7 @@ class GrantMethods:
         if not options.data:
             return settings
         exact = await asyncio.to_thread(exactly, folder, settings)
-        foreign = perhaps_foreign(settings) if self._session.profile.roster.cluster_id else set()
+        foreign = perhaps_foreign(settings) if protocol_of(self._session.profile.roster).no_review else set()
         if exact.options == options and not foreign:
             return settings
         usable = [each.grant for each in await self.grants() if each.state == "active"]

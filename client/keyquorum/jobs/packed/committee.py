@@ -5,6 +5,7 @@ from __future__ import annotations
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import MadeFor, require_real
 from keyquorum.cluster.profile import Profile
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import key_topic
@@ -27,8 +28,7 @@ __all__ = ["fetch_committee", "open_committee"]
 async def fetch_committee(connection: Connection, profile: Profile, job: JobBinding) -> pb.EarlierCommittee | None:
     """The proof, or None if the epoch has the present committee. Raises as :func:`open_committee`."""
     present = profile.roster
-    # Without a cluster id, custodians make no statements.
-    if not present.cluster_id or not present.previous:
+    if not protocol_of(present).by_ledger or not present.previous:
         return None
     key = to_verify(await connection.unary(connection.keys.Get, pb.GetKeyRequest(key_id=job.key_id, epoch=job.epoch)))
     certificate = peek_certificate(key.certificate)

@@ -34,6 +34,7 @@ from keyquorum.jobs.outcomes.verify import VerifiedOutcome, verify_outcome
 from keyquorum.jobs.reviews.code import read_code, write_code
 from keyquorum.jobs.reviews.items import Review, ReviewItem, describe_request, visible
 from keyquorum.jobs.submit import prepare
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import JobCode
 from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
@@ -222,7 +223,7 @@ class ReviewMethods:
                 runs=terms.runs,
                 nodes=nodes if (nodes := review.manifest.options.nodes) > 1 else 0,
                 review_outputs=me.recipient.public if terms.review_outputs or review_outputs else b"",
-                listed=bool(self._session.profile.roster.cluster_id),
+                listed=protocol_of(self._session.profile.roster).listed_grants,
             )
             other = replace(granted, review_outputs=b"" if granted.review_outputs else me.recipient.public)
             header = await find_data(self._session, review.data_sha256)
@@ -355,14 +356,13 @@ class ReviewMethods:
         await self._require_present(manifest.owner, manifest.owner_identity)
         if manifest.delegate is not None and not manifest.delegate.issuer:
             await self._require_present(manifest.delegate.name, manifest.delegate.identity)
-        if (changes := self._session.changes("owner")) is not None:
-            await require_still_delegated(changes, manifest, self._session.clock)
+        await require_still_delegated(self._session.changes("owner"), manifest, self._session.clock)
 
     async def _require_present(self, name: str, identity: PublicIdentity) -> None:
         """The last check before a secret goes to an owner. A revoked or replaced identity may be a thief's."""
-        if (changes := self._session.changes("owner")) is None:
+        if not protocol_of(self._session.profile.roster).by_ledger:
             return
-        statements = (await changes.about_owner(name)).statements
+        statements = (await self._session.changes("owner").about_owner(name)).statements
         present = statements.agreed(f"the identity of {name}", lambda each: each.owner_fingerprint)
         if present != identity.fingerprint:
             raise RefusedError(
@@ -375,9 +375,7 @@ class ReviewMethods:
 
     async def _is_from_sender(self, request: GrantRequest) -> bool:
         """Raises the coordinator's errors, which could otherwise make a real request look forged."""
-        if (changes := self._session.changes("owner")) is None:
-            return False
-        statements = (await changes.about_owner(request.sender)).statements
+        statements = (await self._session.changes("owner").about_owner(request.sender)).statements
         try:
             return statements.fingerprint_of(request.sender) == request.sender_identity.fingerprint
         except RefusedError:  # a quorum states that no one has this name

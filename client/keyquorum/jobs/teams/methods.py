@@ -11,9 +11,10 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.teams.record import DelegationRecord, record_of
+from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.delegations import ACTIONS, SUBMIT, Delegation, only_the_teams_key
 from keyquorum_core.encoding.names import PRINCIPAL, check
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import Reason, StateError
 
 __all__ = ["TeamMethods"]
 
@@ -99,10 +100,8 @@ class TeamMethods:
         return tuple(record_of(newest.owner, newest.identity, each, state(each)) for each in shown)
 
     async def _listing(self, *, changing: bool) -> Listing:
-        listing, owner = await Listing.of(self._session), await self._session.unlocked("owner")
-        if listing is None:
-            step = "The operators must set `oldest_release` in the roster; see docs/guides/operator/upgrading.md."
-            raise RefusedError(Reason.ROSTER, "this cluster's roster is too old for teams", next_step=step)
+        owner = await self._session.unlocked("owner")
+        protocol_of(self._session.profile.roster).require("teams")
         if changing and owner.delegate is not None:
             raise only_the_teams_key(owner.name)
-        return listing
+        return Listing(self._session, self._session.changes("owner"), owner)

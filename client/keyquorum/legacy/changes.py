@@ -1,0 +1,55 @@
+"""The ledger of a cluster without an oldest release has no changes: no transfer, no delegation and no erasure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from keyquorum.cluster.changes import Changes, Reading
+from keyquorum_core.changes.agreement import Stated, Statements
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.errors import Reason, RefusedError
+
+__all__ = ["NoChanges"]
+
+
+class _NoStatements(Statements):
+    """Each topic is empty. On everything else, no quorum agrees."""
+
+    def newest(self, topic: Topic) -> Stated:
+        return Stated("", "")
+
+    def decided(self, topic: Topic) -> Stated:
+        return Stated("", "")
+
+    def fingerprint_of(self, name: str) -> str:
+        raise RefusedError(
+            Reason.ROSTER,
+            f"custodians do not state the identity of {name}, because the roster names no oldest release",
+            next_step=f"Ask the operators to raise it. For a grant, you can give {name}'s public key file with"
+            " --identity. If the cluster still runs release 0.2, it accepts only grants made with --legacy.",
+        )
+
+
+class NoChanges(Changes):
+    """Answers without a call. It refuses to enter a change."""
+
+    async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
+        return Reading(self._nothing(), {})
+
+    async def about_keys(
+        self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str], *, quorum_only: bool = False
+    ) -> Statements:
+        return self._nothing()
+
+    async def about_subject(self, subject: str) -> Statements:
+        return self._nothing()
+
+    async def about_owner(self, name: str) -> Reading:
+        return Reading(self._nothing(), {})
+
+    def _nothing(self) -> Statements:
+        return _NoStatements(self._profile.roster, Question("0" * 32), {}, {})
+
+    def _question(self, topics: Iterable[Topic], changes: Iterable[str]) -> Question:
+        raise RefusedError(Reason.ROSTER, "custodians state nothing, because the roster names no oldest release")

@@ -1,0 +1,39 @@
+"""Keys under a roster without an oldest release: only the coordinator says which epochs exist, and in which state."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.held_epochs import KeyLists
+from keyquorum.cluster.keys import KeyRecord, KeyStates
+from keyquorum_core.changes.agreement import Statements
+
+__all__ = ["OlderKeyLists", "OlderKeyStates"]
+
+
+class OlderKeyStates(KeyStates):
+    def as_stated(self, found: KeyRecord, statements: Statements) -> tuple[KeyRecord, bool]:
+        return found, True
+
+    def may_still_be_newest(self, known: KeyRecord) -> bool:
+        return False
+
+    def has_earlier_rule(self, known: KeyRecord) -> bool:
+        return False
+
+    async def of_present_committee(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord | None:
+        return None
+
+    async def with_newest(
+        self, connection: Connection, key_id: str, listed: Sequence[KeyRecord]
+    ) -> tuple[KeyRecord, ...]:
+        return tuple(listed)
+
+
+class OlderKeyLists(KeyLists):
+    async def complete_keys(self, claimed: tuple[KeyRecord, ...]) -> tuple[KeyRecord, ...]:
+        return claimed
+
+    async def complete_epochs(self, key_id: str, listed: tuple[KeyRecord, ...]) -> tuple[KeyRecord, ...]:
+        return listed

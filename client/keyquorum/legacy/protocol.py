@@ -1,0 +1,137 @@
+"""Chooses between today's protocol and that of a cluster without an oldest release.
+
+A profile can get a newer roster at any moment. So callers ask :func:`protocol_of` again at each step.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+import typing
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, NamedTuple, ParamSpec, TypeVar, cast
+
+from keyquorum_core.errors import Reason, RefusedError
+
+if TYPE_CHECKING:
+    from keyquorum_core.operators.roster import Roster
+
+__all__ = ["OLDER_PARTS", "Protocol", "protocol_of", "skipped_if_older"]
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_Feature = Literal["approvals", "small secrets", "teams", "transfers", "workloads"]
+
+OLDER_PARTS: Final = {
+    "Changes": "keyquorum.legacy.changes:NoChanges",
+    "KeyLists": "keyquorum.legacy.keys:OlderKeyLists",
+    "KeyStates": "keyquorum.legacy.keys:OlderKeyStates",
+    "NewEpoch": "keyquorum.legacy.ceremonies:OlderNewEpoch",
+    "Notices": "keyquorum.legacy.receipts:OlderNotices",
+    "Outcomes": "keyquorum.legacy.ceremonies:OlderOutcomes",
+    "RevocationLists": "keyquorum.legacy.revocation_lists:OlderRevocationLists",
+}
+"""The subclass that replaces each of today's classes. It is loaded when an older cluster first needs it."""
+
+
+class Protocol(NamedTuple):
+    """What differs. The defaults are today's."""
+
+    by_ledger: bool = True
+    """Whether custodians state what the ledger has decided."""
+    marks_new_data: bool = True
+    """Whether a key request can say that it is for new data. Custodians then refuse a retired epoch."""
+    confirms_sealing_keys: bool = True
+    """Whether data needs a confirmed sealing key. Custodians of release 0.1 sign none."""
+    content_ids: bool = True
+    """Whether a file under a data key can be registered by its content, and not only by the id in its header."""
+    large_hash: Literal["blake3"] | None = "blake3"
+    """The hash of a large data set's blocks. None is SHA-256."""
+    registers_before_rewrap: bool = True
+    """Whether a quorum must confirm the new epoch of a data set before its rewrapped header is stored."""
+    signed_deletions: bool = True
+    """Whether the owner signs the deletion of a job or a data set."""
+    listed_grants: bool = True
+    """Whether grants are listed in the ledger. Otherwise the weaker format of release 0.2 is the default."""
+    no_review: bool = True
+    """Whether a manifest can rule out the review of its outputs."""
+    attachments_apart: bool = True
+    """Whether a job's large attachments can be stored apart from its bundle."""
+    candidates: bool = True
+    """Whether an opening can name the other keys that lying custodians may have caused."""
+    short_calls: bool = True
+    """Whether one call submits a job and asks for its key, and one waits for a job and fetches its result."""
+    threshold_ceremonies: tuple[str, ...] = ("destroy",)
+    """The kinds of ceremony that always need as many operators as a new roster."""
+    no_statement: str = "no quorum of custodians agrees on it"
+    """Why custodians state nothing about a subject, for people."""
+
+    def part(self, todays: type[_T]) -> type[_T]:
+        """This class, or its subclass for an older cluster."""
+        if self.by_ledger:
+            return todays
+        return cast("type[_T]", pkgutil.resolve_name(OLDER_PARTS[todays.__name__]))
+
+    def require(self, feature: _Feature) -> None:
+        """Raise :class:`RefusedError` (``ROSTER``; ``UNSUPPORTED`` for small secrets) in an older cluster."""
+        if not self.by_ledger:
+            raise _refusal(feature)
+
+
+_TODAY: Final = Protocol()
+_OLDER: Final = Protocol(
+    by_ledger=False,
+    marks_new_data=False,
+    confirms_sealing_keys=False,
+    content_ids=False,
+    large_hash=None,
+    registers_before_rewrap=False,
+    signed_deletions=False,
+    listed_grants=False,
+    no_review=False,
+    attachments_apart=False,
+    candidates=False,
+    short_calls=False,
+    threshold_ceremonies=("destroy", "replace"),
+    no_statement="the roster names no oldest release",
+)
+
+
+def protocol_of(roster: Roster) -> Protocol:
+    return _TODAY if roster.cluster_id else _OLDER
+
+
+class _Session(typing.Protocol):
+    @property
+    def profile(self) -> Any: ...
+
+
+_S = TypeVar("_S", bound=_Session)
+
+
+def skipped_if_older(
+    check: Callable[Concatenate[_S, _P], Awaitable[_T]],
+) -> Callable[Concatenate[_S, _P], Coroutine[None, None, _T | None]]:
+    """For a check of the coordinator's word against the custodians' statements. Its first argument is the session.
+
+    An older cluster has no statements. There the check does not run, and the result is None."""
+
+    @wraps(check)
+    async def run(session: _S, /, *given: _P.args, **named: _P.kwargs) -> _T | None:
+        if not protocol_of(session.profile.roster).by_ledger:
+            return None
+        return await check(session, *given, **named)
+
+    return run
+
+
+def _refusal(feature: _Feature) -> RefusedError:
+    if feature == "small secrets":
+        step = "Ask the operators to finish the upgrade. `keyquorum cluster status` says how."
+        message = "small secrets need a roster that names an oldest release"
+        return RefusedError(Reason.UNSUPPORTED, message, next_step=step)
+    if feature == "transfers":
+        step = "Ask the operators to raise it; see docs/guides/operator/upgrading.md."
+        return RefusedError(Reason.ROSTER, "transfers need a roster that names an oldest release", next_step=step)
+    step = "The operators must set `oldest_release` in the roster; see docs/guides/operator/upgrading.md."
+    return RefusedError(Reason.ROSTER, f"this cluster's roster is too old for {feature}", next_step=step)
