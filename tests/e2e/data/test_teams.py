@@ -647,3 +647,16 @@ def test_a_member_asks_for_a_period_and_sees_and_makes_only_its_own_requests(tea
             await session.changes("owner").enter(posing, restricts=True)
 
         refused(Reason.DELEGATION, member._run, enter())
+
+
+def test_custodians_take_a_members_cancellation_only_for_its_own_job(team, job, caplog):
+    def waiting(client):
+        return client.submit(job, key=KEY, regions=["ch"]).id
+
+    team.client.team_add("hospital", until="1h", actions="submit")
+    with team.member() as member:
+        assert member.cancel(waiting(member)).state == team.client.cancel(waiting(member)).state == "cancelled"
+        assert "cancel" not in caplog.text
+        assert member.cancel(waiting(team.client)).state == "cancelled"
+        assert "only the coordinator confirms" in caplog.text
+    team.client.team_remove("hospital")
