@@ -37,7 +37,9 @@ if TYPE_CHECKING:
     from keyquorum.jobs.approvals.methods import ApprovalMethods
     from keyquorum.jobs.approvals.requests import ApprovalRecord
     from keyquorum.jobs.grants.methods import GrantMethods
-    from keyquorum.jobs.grants.named_data import GrantRecord
+    from keyquorum.jobs.grants.named_data import (
+        GrantRecord,
+    )
     from keyquorum.jobs.job import Job, JobEvent
     from keyquorum.jobs.methods import JobMethods
     from keyquorum.jobs.outcomes.results import Result
@@ -145,6 +147,7 @@ class AsyncMethods:
         resources: Resources | Mapping[str, int] | None = None,
         env: Mapping[str, str] | None = None,
         nodes: int | None = None,
+        private: bool | None = None,
         priority: int = 0,
         name: str = "",
         not_before: Time | None = None,
@@ -162,7 +165,8 @@ class AsyncMethods:
         ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
         folder was prepared. ``env`` adds to ``[env]``. The owner's jobs with a higher ``priority`` (-100 to 100) run
         first. ``nodes`` is the number of machines, each with these ``resources``. ``name`` is
-        for :meth:`jobs`; only this key file can read it.
+        for :meth:`jobs`; only this key file can read it. The manifest is private wherever that works, and a warning
+        says where it does not. ``private=True`` refuses such a job, and ``private=False`` always shows the manifest.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
@@ -180,6 +184,7 @@ class AsyncMethods:
             resources=resources,
             env=env,
             nodes=nodes,
+            private=private,
             priority=priority,
             name=name,
             not_before=not_before,

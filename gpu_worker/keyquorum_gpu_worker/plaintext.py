@@ -13,7 +13,7 @@ from keyquorum_core.datasets.code import executables_digest
 from keyquorum_core.encoding.streams import Sink, Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
-from keyquorum_core.job.attachments import APART, FOLDER, MAX_FILES, PACKS, SOFTWARE, StoredPart, read_parts
+from keyquorum_core.job.attachments import APART, FOLDER, MAX_FILES, PACKS, PRIVATE, SOFTWARE, StoredPart, read_parts
 from keyquorum_core.job.bundle import BundleFile, BundleLimits, FileDigest, read_bundle, write_bundle
 from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.manifest import Manifest
@@ -82,12 +82,14 @@ class Unpacking:
     def read(self, key: bytes, source: Source, associated_data: bytes) -> None:
         """Write the files of one artifact."""
         options, room = self._manifest.options, room_for_files(self._folder, self._manifest)
-        most = len(self._manifest.subjects) + bool(options.apart)
+        most = len(self._manifest.subjects) + bool(options.apart) + 1
         limits = BundleLimits(max_files=most, max_file_bytes=room, max_total_bytes=room)
         with DecryptingReader(key, source, associated_data) as reader:
             for file in read_bundle(reader, limits):
                 if file.name == APART and options.apart and not self.parts:
                     self.parts = read_parts(file.reader.read(_COPY_BYTES) or b"", options.apart)
+                elif file.name == PRIVATE and PRIVATE not in self._expected:
+                    continue  # it was read before, or is that of an array's first job
                 elif file.name not in self._skipped:
                     self._write(file)
                 elif not self._expected:
@@ -144,8 +146,8 @@ def _check_subject(expected: dict[str, str], name: str, digest: str) -> None:
     if wanted != digest:
         raise RefusedError(
             Reason.DIGEST,
-            f"the file {ascii(name)[:80]} has a different digest than in the manifest",
-            expected=wanted,
+            "a file has a different digest than in the manifest",
+            expected=f"{wanted} for {ascii(name)[:80]}",
             actual=digest,
         )
 

@@ -1,14 +1,20 @@
 """Targets for what a job brings with it: job.toml, lock files, secrets and images, and the GPU driver's description."""
 
+import hashlib
 import tempfile
+from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 from keyquorum.jobs.folders.attachments.image import read_image
 from keyquorum.jobs.folders.attachments.packages import locked_requirements
 from keyquorum.jobs.folders.settings import read_settings
-from keyquorum_core.job.attachments import ImageConfig, Secret, read_secrets, write_secrets
+from keyquorum_core.job.attachments import PRIVATE, ImageConfig, Secret, read_secrets, write_secrets
+from keyquorum_core.job.manifest import Subject, parse
+from keyquorum_core.job.private import reveal
 from keyquorum_gpu_worker.environment.driver import parse_driver
 from tests.fuzz.target import Target
+from tests.support.samples import signed_vectors
 from tests.support.software import docker_archive, image_config, oci_layout, tar, write
 
 SETTINGS = b'entrypoint = "a b"\npython = "3.12"\nenv.A = 1\nsecrets.B.file = "b"\negress.allow = ["a.example:1"]'
@@ -24,7 +30,22 @@ def _as_file(name, read):
     return parse
 
 
+def _private_part(data):
+    """The manifest names whatever part it gets, as that of a hostile owner would."""
+    return reveal(replace(_private_manifest(), subjects=(Subject(PRIVATE, hashlib.sha256(data).hexdigest()),)), data)
+
+
+@cache
+def _private_manifest():
+    return replace(parse(_private_vectors()[0]["payload"]), provenance=())
+
+
+def _private_vectors():
+    return [each for each in signed_vectors.load("manifest-private")["vectors"] if "private" in each]
+
+
 JOB_ENVIRONMENT = (
+    Target("private-part", _private_part, lambda: [each["private"] for each in _private_vectors()]),
     Target("job-toml", _as_file("job.toml", read_settings), lambda: [SETTINGS]),
     Target("lock-file", lambda data: locked_requirements(data, "lock"), lambda: [LOCK]),
     Target("job-secrets", lambda data: read_secrets(data, ["A"]), lambda: [write_secrets({"A": Secret(b"1", True)})]),

@@ -13,7 +13,7 @@ from tests.simulation.lies import Liar
 from tests.simulation.lying_custodian import LyingCustodian
 from tests.simulation.model import NO, YES, Invariant, ViolationError
 from tests.simulation.programs import PASSPHRASE
-from tests.simulation.shares import Shares, stored_leaves
+from tests.simulation.shares import Marks, Shares, stored_leaves
 from tests.simulation.stories import PREFIXES, STEPS
 
 _PATIENCE = 8
@@ -53,6 +53,7 @@ class History:
         self.liar = Liar(other_cluster)
         self.lying_custodian = LyingCustodian(self.cluster.custodians[0])
         self.shares = Shares(model, self.lying_custodian.lies.__contains__)
+        self.marks = Marks()
         self.faults = set()
         """Pairs of fault and machine, since the cluster was last healed."""
         self.coordinator_backups = 0
@@ -63,7 +64,7 @@ class History:
         self.counts = Counter()
         self._sessions = {}
         self._step = ""
-        network.taps += [self.liar.record, self.shares.record]
+        network.taps += [self.liar.record, self.shares.record, self.marks.record]
         network.impostors.append(self.liar.impostor)
         network.forgers.append(self.lying_custodian.falsify)
         decisions.watch()
@@ -79,8 +80,8 @@ class History:
         self.counts["steps"] += 1
         self.lines.append(f"{clock.now:7.1f} s  {step}")
         STEPS[name](self, *arguments)
-        if self.shares.violations:
-            raise self.shares.violations[0]
+        for violation in (*self.shares.violations, *self.marks.violations):
+            raise violation
 
     # -- acting
 

@@ -17,6 +17,7 @@ class Invariant(Enum):
     DONE = "I3: what a command reported as done is done"
     OPENS = "I4: what was acknowledged can be opened"
     RECOVERS = "I5: when the faults end, the documented steps bring the cluster back"
+    SECRET = "I6: only owner and worker read a job, and its epoch's end closes it"
 
 
 class ViolationError(Exception):

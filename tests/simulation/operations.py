@@ -229,7 +229,7 @@ def revoke_grant(history, grant):
 def compute(history, person, data):
     """Runs a job that copies the data set."""
     model = history.model
-    folder = _job_folder("", f'[data]\n"{data.owner}/{data.name}" = "/data/set"\n')
+    folder = _job_folder(history, "", f'[data]\n"{data.owner}/{data.name}" = "/data/set"\n')
     team, has_right = _right_to(model, person, data)
     outcome = history.call(person, lambda client: _echo(client, client.submit(folder, key=data.key).id), team=team)
     history.check_opening(outcome, person, data, min(has_right, model.is_usable(data)), data.exists)
@@ -324,6 +324,7 @@ def _set_revoked(history, owner, wanted, option):
 @step("services")
 def create_service(history, owner, key, new_service):
     settings = f'{_RULES}name = "{new_service}"\nshared = true\nsecrets.TOKEN.file = "token"\n'
+    settings += f'env.A = "{history.marks.mark}"\nsecrets.{history.marks.mark}.file = "token"\n'
     settings += '[[machines]]\nsev-snp.image = "development platform"\n'
     folder = _folder({"service.toml": settings, "token": content_of(new_service).decode()})
     outcome = history.call(owner, lambda client: client.service_create(folder, key=key.name, until="30d"))
@@ -353,9 +354,11 @@ def revoke_service(history, service):
 # -- jobs
 
 
-def _job_folder(text, more=""):
+def _job_folder(history, text, more=""):
+    mark = history.marks.mark
     resources = "[resources]\ncpus = 1\nmemory_mib = 64\ngpus = 0\noutput_mib = 1\n"
-    return _folder({"input": text, "job.toml": f'{_RULES}entrypoint = ["echo"]\n{resources}{more}'})
+    settings = f'{_RULES}entrypoint = ["echo", "{mark}"]\nenv.{mark} = "{mark}"\n{resources}{more}'
+    return _folder({"input": text, mark: mark, "job.toml": settings})
 
 
 def _echo(client, job_id):
@@ -367,7 +370,7 @@ def _echo(client, job_id):
 
 @step("jobs", 3, when=("now", "later"))
 def submit(history, owner, key, when, new_job):
-    folder = _job_folder(content_of(new_job).decode())
+    folder = _job_folder(history, content_of(new_job).decode())
     wait = LATER if when == "later" else 0
     options = {"key": key.name, "not_before": f"{wait}s" if wait else None}
     outcome = history.call(owner, lambda client: client.submit(folder, **options))

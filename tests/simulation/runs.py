@@ -69,10 +69,12 @@ def _set_up(history, saved):
 
 def _tell(history, steps):
     history.faults.add(("down", ""))
+    history.marks.is_planting = True  # every cluster has the oldest release 0.4 by now
     for step in ("heal", *steps):
         history.take(step)
     history.lines.append("The story has ended. Everything is tried once more.")
     faults.audit(history)
+    history.marks.search(stories.COORDINATOR, *history.cluster.custodians)
 
 
 def _forked(work, saved, seed, other_cluster):

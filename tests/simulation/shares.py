@@ -1,5 +1,7 @@
-"""Reads the release streams, and so sees each share that a custodian sends, also if no one uses it."""
+"""Reads the messages. So it sees each share that a custodian sends, and each mark that a job shows."""
 
+import base64
+import hashlib
 import json
 import sqlite3
 from contextlib import closing
@@ -10,6 +12,10 @@ from keyquorum_protos.v1.custodian_pb2 import ReleaseAnswer, ReleaseRequest
 from tests.simulation.kernel import clock
 from tests.simulation.model import Invariant, Job, ViolationError
 from tests.simulation.stories import COORDINATOR
+from tests.support.samples.marks import files_with, forms_of
+
+_MARK = "TAKEOVER_OF_ACME_4711"
+_FORMS = forms_of(_MARK)
 
 
 class Shares:
@@ -30,17 +36,21 @@ class Shares:
         message = (ReleaseAnswer if is_answer else ReleaseRequest).FromString(data)
         for part in message.group or [message]:
             if not is_answer:
-                self._requests[call, part.request_id] = part.leaf_index, part.leaf
+                self._requests[call, part.request_id] = part.leaf_index, part.leaf, part.manifest
             elif part.share.sealed:
                 self._check(part.custodian, part.share, *self._requests[call, part.request_id])
 
-    def _check(self, custodian, share, index, leaf):
+    def _check(self, custodian, share, index, leaf, envelope):
         self.count += 1
         stated = json.loads(leaf or "{}")
         if (stated.get("key_id"), stated.get("epoch")) != (share.key_id, share.epoch):
             self._report(Invariant.RIGHT, f"{custodian} sent a share that its leaf does not name")
         elif self._leaves.setdefault(index, leaf) != leaf:
             self._report(Invariant.RIGHT, f"two releases have the leaf {index}")
+        elif (job := _private_job(envelope)) and stated["recipient_sha256"] == _digest(job["owner_hpke"]):
+            self._report(Invariant.SECRET, f"{custodian} sealed a share to an owner's lasting key")
+        elif job and stated["recipient"] == "worker" and not share.identity_signature:
+            self._report(Invariant.OPENS, f"{custodian} gave a receipt that does not count")
         elif stated["recipient"] == "worker":
             for job in self._model.all(Job):
                 if job.id == stated["job_id"]:
@@ -62,6 +72,37 @@ class Shares:
     def compare_with(self, ledger):
         if missing := [index for index, leaf in self._leaves.items() if ledger.get(index) != leaf]:
             raise ViolationError(Invariant.RIGHT, f"the ledger lacks the releases {missing}")
+
+
+class Marks:
+    """Each job and service gets a mark. No message and no file of a node may show it."""
+
+    def __init__(self):
+        self.violations = []
+        self.is_planting = False
+
+    @property
+    def mark(self):
+        """For names, arguments, variables and contents."""
+        return _MARK if self.is_planting else "PUBLIC"
+
+    def record(self, call, is_answer, data):
+        if any(map(data.__contains__, _FORMS)):
+            self.violations.append(ViolationError(Invariant.SECRET, f"a message of {call.method} shows the mark"))
+
+    def search(self, *folders):
+        if found := files_with(_FORMS, *folders):
+            raise ViolationError(Invariant.SECRET, f"{found[0]} shows the mark")
+
+
+def _private_job(envelope):
+    """The predicate of a job's manifest, if that is private."""
+    predicate = json.loads(base64.b64decode(json.loads(envelope)["payload"])).get("predicate", {})
+    return predicate if predicate.get("private") and "service" not in predicate else None
+
+
+def _digest(key):
+    return hashlib.sha256(base64.b64decode(key)).hexdigest()
 
 
 def stored_leaves():

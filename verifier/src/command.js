@@ -95,6 +95,7 @@ const COMMANDS = {
       if (!checkpoint.decided) rows.push(checkpointRows(checkpoint).at(-1));
     }
     for (const [name, { sha256, size }] of Object.entries(found.artifacts)) rows.push([name, `${sha256}, ${size} bytes`]);
+    if (!found.postQuantum) rows.push(["NOTE", "the manifest has version 1: a quantum computer could forge its receipts"]);
     if (found.development) rows.push(["WARNING", "DEVELOPMENT HARDWARE: its evidence proves nothing"]);
     return [found, rows];
   },

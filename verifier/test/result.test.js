@@ -18,6 +18,7 @@ function parse(v, bytes) {
 
 run(load("manifest-blake3"), { parse });
 run(load("manifest-options"), { parse });
+run(load("manifest-private"), { parse }, (v) => v.operation === "reveal" && "the verifier decrypts nothing");
 
 run(
   load("manifest"),
@@ -57,17 +58,20 @@ run(
 
 run(load("evidence", fromText), { any: (v, bytes) => assert.equal(parseEvidence(bytes("document")).digest, v.digest) });
 
-const results = load("result");
-run(results, {
-  any(v, bytes) {
-    const roster = openRoster(fromBase64(results.roster), fromBase64(results.operators), results.now);
-    let rest = bytes("payload");
-    const take = (size) => {
-      const taken = rest.subarray(0, size);
-      rest = rest.subarray(size);
-      return taken;
-    };
-    const found = verifyResult(readResultFile(take), v.job_id, roster, { now: results.now });
-    assert.deepEqual(found.releases[0].custodians, v.custodians);
-  },
-});
+for (const [name, postQuantum] of [["result", false], ["result-post-quantum", true]]) {
+  const results = load(name);
+  run(results, {
+    any(v, bytes) {
+      const roster = openRoster(fromBase64(results.roster), fromBase64(results.operators), results.now);
+      let rest = bytes("payload");
+      const take = (size) => {
+        const taken = rest.subarray(0, size);
+        rest = rest.subarray(size);
+        return taken;
+      };
+      const found = verifyResult(readResultFile(take), v.job_id, roster, { now: results.now });
+      assert.deepEqual(found.releases[0].custodians, v.custodians);
+      assert.equal(found.postQuantum, postQuantum);
+    },
+  });
+}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import grpc.aio
 
@@ -38,6 +38,7 @@ async def gather(
     checked: bool = False,
     submit: pb.SubmitRequest | None = None,
     waits: Callable[[KeyquorumError], None] = lambda error: None,
+    job_request: Callable[[], Awaitable[bytes]] | None = None,
 ) -> Combination:
     """Get a key from the custodians through the coordinator: the job's key, or the key that ``request`` asks for.
 
@@ -45,7 +46,7 @@ async def gather(
     an unconfirmed key, it is returned after ``grace`` more seconds, or when every custodian has answered. If there is
     no key in the end, this raises the error of :meth:`Answers.failure`. ``checked``: ``answers`` knows the check of a
     confirmed key, so any quorum is enough. With ``submit``, the same call hands the job in. ``waits`` gets the reason
-    for each repetition of a call.
+    for each repetition of a call. ``job_request`` signs a current key request, for a manifest of version 2.
     """
 
     def report(answered: int) -> None:
@@ -54,8 +55,9 @@ async def gather(
     backoff, approvals = connection.backoff(), None
     while True:
         answers.ask()
+        opening = pb.OpenRequest(job_id=job, submit=submit, key_request=await job_request() if job_request else b"")
         try:
-            await _ask(connection, answers, job, request, grace, report, checked=checked, submit=submit)
+            await _ask(connection, answers, opening, request, grace, report, checked=checked)
         except grpc.aio.AioRpcError as error:
             unheard = not (answers.answered or answers.refused or answers.rejected)
             if answers.combination(confirmed=False) is None and (unheard or connection.transient(error)):
@@ -80,15 +82,14 @@ async def gather(
 async def _ask(
     connection: Connection,
     answers: Answers,
-    job: str,
+    opening: pb.OpenRequest,
     request: bytes,
     grace: float,
     report: Callable[[int], None],
     *,
     checked: bool,
-    submit: pb.SubmitRequest | None,
 ) -> None:
-    name = os.urandom(16).hex()
+    name = opening.request_id = os.urandom(16).hex()
     data = DataInput(b"") if answers.parts is None else answers.parts.inputs[0]
     call = (
         connection.keys.Derive(
@@ -96,7 +97,7 @@ async def _ask(
             timeout=OPEN_SECONDS,
         )
         if request
-        else connection.jobs.Open(pb.OpenRequest(job_id=job, request_id=name, submit=submit), timeout=OPEN_SECONDS)
+        else connection.jobs.Open(opening, timeout=OPEN_SECONDS)
     )
     deadline: float | None = None
     try:

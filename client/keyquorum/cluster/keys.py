@@ -78,6 +78,8 @@ class MadeFor:
 
     quorum: Quorum
     roster: Roster
+    is_certified: bool = True
+    """False if a reader without the certificate assumes the present roster."""
 
 
 @dataclass(frozen=True, slots=True)

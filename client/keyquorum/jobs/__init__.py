@@ -12,6 +12,8 @@
 - ``arrays``: many jobs from one folder
 - ``transfer``: uploads and downloads that resume
 - ``key_cache``: keys of the owner's jobs, encrypted
+- ``privacy``: chooses whether a manifest is private
+- ``private_parts``: shows owners the private parts of their manifests
 - ``folders``: reads a job's folder, and encrypts it
 - ``outcomes``: fetches, verifies and decrypts what a job returns
 - ``packed``: jobs that are packed without a network

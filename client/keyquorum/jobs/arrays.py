@@ -110,7 +110,9 @@ async def submit_all(
     whole = await asyncio.to_thread(ArrayFolder.read, path, progress)
     await one(whole, next(pending))
     try:
-        shared = whole.uploaded_by(*await opened(done[indexes[0]].id))
+        first = done[indexes[0]].job
+        job, key = await opened(first.id)
+        shared = whole.uploaded_by(job._replace(manifest=first.manifest), key)
     except KeyquorumError as error:
         errors.append(error)
     else:

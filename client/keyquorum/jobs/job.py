@@ -58,6 +58,9 @@ class Job:
     waits_for: str = ""
     priority: int = 0
     name: str = ""
+    concealed: Manifest | None = None
+    """A private manifest as it was signed, and as others see it. ``manifest`` is then the whole one, if this machine
+    has submitted the job or opened its result. Otherwise its entrypoint is ``(private)``."""
 
     def __repr__(self) -> str:
         return f"Job({self.id}, {self.state}, key {self.key_id})"
@@ -66,6 +69,11 @@ class Job:
     def final(self) -> bool:
         """Whether the job has ended, so that its state no longer changes."""
         return self.state in FINAL_STATES
+
+    @property
+    def signed(self) -> Manifest:
+        """The manifest from which the job's id is derived."""
+        return self.concealed or self.manifest
 
     @property
     def array_index(self) -> int | None:
@@ -92,6 +100,7 @@ class Job:
             "waits_for": self.waits_for,
             "priority": self.priority,
             "array_index": self.array_index,
+            "private": self.concealed is not None,
             "error": None if self.error is None else self.error.as_dict(),
         }
 
@@ -193,6 +202,7 @@ def job_from_wire(
         waits_for=message.waits_for[:2048],
         priority=message.priority,
         name=name_of(message.sealed_name, reader, identifier),
+        concealed=manifest if manifest.options.private else None,
     )
 
 

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
 from functools import partial
@@ -47,13 +47,15 @@ from keyquorum.jobs.outcomes.verify import (
     verify_release,
 )
 from keyquorum.jobs.packed import packing as packed
+from keyquorum.jobs.privacy import choose_form
+from keyquorum.jobs.private_parts import PrivateParts
 from keyquorum.jobs.queue import list_jobs, priority_of, require_name, require_priority
 from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, key_for_team, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
 from keyquorum.jobs.watching import events_of
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum_core.crypto.hpke import suite_of
+from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.deletion import JOB
 from keyquorum_core.datasets.header import DataSetHeader
@@ -62,9 +64,9 @@ from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.candidates import candidates_of
 from keyquorum_core.job.job_name import check_name, seal_name
-from keyquorum_core.job.manifest import SMALL_BYTES, Resources
+from keyquorum_core.job.manifest import SMALL_BYTES, Manifest, Resources
 from keyquorum_core.release.job_binding import JobBinding
-from keyquorum_core.release.key_request import peek_request
+from keyquorum_core.release.key_request import job_request, peek_request, sign_key_request
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, part, shown, to_verify
@@ -98,6 +100,7 @@ class JobMethods:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._cache = RootCache(session.profile.state_dir)
+        self._private = PrivateParts(session.profile.state_dir)
         self._regions = Regions()
         self._uploads = asyncio.Semaphore(TRANSFERS)
         self._downloads = asyncio.Semaphore(TRANSFERS)
@@ -117,6 +120,7 @@ class JobMethods:
         resources: Resources | Mapping[str, int] | None = None,
         env: Mapping[str, str] | None = None,
         nodes: int | None = None,
+        private: bool | None = None,
         priority: int = 0,
         name: str = "",
         not_before: Time | None = None,
@@ -134,7 +138,8 @@ class JobMethods:
         ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
         folder was prepared. ``env`` adds to ``[env]``. The owner's jobs with a higher ``priority`` (-100 to 100) run
         first. ``nodes`` is the number of machines, each with these ``resources``. ``name`` is
-        for :meth:`jobs`; only this key file can read it.
+        for :meth:`jobs`; only this key file can read it. The manifest is private wherever that works, and a warning
+        says where it does not. ``private=True`` refuses such a job, and ``private=False`` always shows the manifest.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
@@ -158,6 +163,7 @@ class JobMethods:
                 resources=resources_of(resources, found.settings.resources),
                 env=env,
                 nodes=nodes,
+                private=private,
             )
             owner = await self._session.unlocked("owner")
             connection = self._session.connection("owner")
@@ -174,6 +180,7 @@ class JobMethods:
                         spelled = await self._regions.spell(connection, settings.regions, self._session.profile)
                         resolved = await resolve(self._session, replace(settings, regions=spelled))
                         resolved = await GrantMethods(self._session).for_grants(found, resolved)
+                        resolved = await choose_form(self._session, resolved, self._regions)
                     order = _Order(found, resolved, provenance_files, start, end, priority, name, report)
                     try:
                         return await epoch.use(partial(self._submit_under, order, epoch))
@@ -305,25 +312,24 @@ class JobMethods:
             await require_priority(connection, accepted, request.priority)
             await require_name(connection, accepted, request.sealed_name)
             small = hint(accepted).small_bytes
-        recipient, roster = owner.recipient_for(record.suite), self._session.profile.roster
-        answers = self._session.answers(job, MadeFor(record.quorum, roster), recipient)
+        recipient, sign = await self._recipient(owner, prepared.manifest, job.job_id)
+        answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
+        ask = partial(gather, progress=report, total=len(answers.committee), job_request=sign)
         if root:
             if self._session.reason:  # only a release shows whether approvals are needed. Its key is not used
-                await gather(connection, answers, job.job_id, grace=0.0, progress=report, total=len(answers.committee))
+                await ask(connection, answers, job.job_id, grace=0.0)
             await epoch.require_usable(record)  # stolen keys of an earlier roster could have endorsed the sealing key
             key = job.key_from(root)
-            await asyncio.to_thread(self._cache.store, job, key, owner.recipient)
+            await asyncio.to_thread(self._keep, prepared, key, owner)
             state = await send(connection, owner, prepared, apart, key, report, True, (), small)
             return SubmittedJob(
                 job=state, custodians=(), blamed=(), suspected=(), refused={}, confirmed=True, doubt="", missing=()
             )
-        opened = await gather(
+        opened = await ask(
             connection,
             answers,
             job.job_id,
             grace=self._session.grace,
-            progress=report,
-            total=len(answers.committee),
             submit=request if in_one_call else None,
             waits=waits,
         )
@@ -331,7 +337,7 @@ class JobMethods:
         await epoch.require_confirmed()
         await epoch.require_usable(record)
         self._warn(job.job_id, opened)
-        await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
+        await asyncio.to_thread(self._keep, prepared, opened.key, owner)
         others = candidates_of(opened) if protocol_of(self._session.profile.roster).candidates else ()
         state = await send(connection, owner, prepared, apart, opened.key, report, opened.confirmed, others, small)
         return SubmittedJob(
@@ -344,6 +350,29 @@ class JobMethods:
             doubt=opened.doubt,
             missing=opened.missing,
         )
+
+    async def _recipient(
+        self, owner: LoadedKeys, manifest: Manifest, job: str
+    ) -> tuple[RecipientKey, Callable[[], Awaitable[bytes]] | None]:
+        """The key to which custodians seal the owner's shares of a job, and what signs a request that names it."""
+        suite = suite_of(manifest.owner_hpke)
+        if manifest.options.version == 1:
+            return owner.recipient_for(suite), None
+        one_time = await self._session.recipients.take(suite)
+
+        def sign() -> bytes:
+            request = job_request(manifest, job, one_time.public, int(self._session.clock()))
+            return sign_key_request(request, owner.identity)
+
+        return one_time, partial(asyncio.to_thread, sign)
+
+    def _keep(self, prepared: PreparedJob, key: DerivedKey, owner: LoadedKeys) -> None:
+        self._cache.store(prepared.binding, key, owner.recipient)
+        if prepared.private:
+            self._private.keep(prepared.binding.job_id, prepared.private, owner.identity)
+
+    async def _shown(self, jobs: Iterable[Job], owner: LoadedKeys) -> tuple[Job, ...]:
+        return await asyncio.to_thread(lambda: tuple(self._private.shown(each, owner.identity) for each in jobs))
 
     def _warn(self, job_id: str, opened: Combination) -> None:
         if opened.others and not opened.missing and protocol_of(self._session.profile.roster).candidates:
@@ -366,7 +395,7 @@ class JobMethods:
         message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job_id))
         job = job_from_wire(message, owner.owner_identity, job_id, reader=owner.identity)
         await self._session.require_known_signer(job.manifest)
-        return job
+        return await asyncio.to_thread(self._private.shown, job, owner.identity)
 
     async def jobs(self, *, limit: int = 100, after: JobId | None = None, search: str = "") -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
@@ -379,7 +408,7 @@ class JobMethods:
         found = await list_jobs(self._session.connection("owner"), owner, limit, start, search)
         known, me = self._session.delegates, owner.identity.public
         await known.learn(self._session.changes("owner"), (each.manifest for each in found), me)
-        return tuple(each for each in found if known.is_real(each.manifest, me))
+        return await self._shown([each for each in found if known.is_real(each.manifest, me)], owner)
 
     async def logs(
         self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None
@@ -414,7 +443,7 @@ class JobMethods:
         job = job_from_wire(message, owner.owner_identity, job_id, reader=owner.identity)
         await self._session.require_known_signer(job.manifest)
         await enter_cancellation(self._session, owner, job)
-        return job
+        return await asyncio.to_thread(self._private.shown, job, owner.identity)
 
     async def delete(self, job_id: JobId) -> bool:
         """Delete a finished job: its ciphertext and history at the coordinator, and its cached key on this machine.
@@ -427,6 +456,7 @@ class JobMethods:
         request = pb.GetJobRequest(job_id=job_id, deletion=await order_deletion(self._session, JOB, job_id))
         answer = await connection.unary(connection.jobs.Delete, request, timeout=120.0)
         await asyncio.to_thread(self._cache.forget, job_id)
+        await asyncio.to_thread(self._private.forget, job_id)
         await asyncio.to_thread(forget_parts, self._session.profile.state_dir, job_id)
         return shown(answer).deleted
 
@@ -522,6 +552,7 @@ class JobMethods:
         copy = partial(download, connection, job_id, progress=report, until=manifest.not_after, at_hand=at_hand)
         key, cached = await self._job_key(connection, outcome, owner, report)
         async with self._downloads:
+            outcome = replace(outcome, manifest=await self._private.of_result(connection, outcome, key, owner.identity))
             if is_held(outcome.statement) and not only_log:
                 result = await fetch_held(copy, outcome, key, to_verify(message).decisions, owner, from_cache=cached)
             else:
@@ -612,10 +643,11 @@ class JobMethods:
             await asyncio.to_thread(self._cache.store, binding, key, owner.recipient)
             return key, False
         made_for = await self._session.made_for(connection, binding.key_id, binding.epoch)
+        recipient, sign = await self._recipient(owner, outcome.manifest, binding.job_id)
         answers = self._session.answers(
             binding,
             made_for,
-            owner.recipient_for(suite_of(outcome.manifest.owner_hpke)),
+            recipient,
             key_check=check,
             check_confirmed=outcome.opening.confirmed,
             candidates=outcome.opening.candidates,
@@ -627,6 +659,7 @@ class JobMethods:
             grace=0.0,
             progress=report,
             total=len(answers.committee),
+            job_request=sign,
         )
         await asyncio.to_thread(self._cache.store, outcome.binding, opened.key, owner.recipient)
         return opened.key, False

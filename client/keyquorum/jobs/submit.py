@@ -22,7 +22,7 @@ from keyquorum.data.sealed.opening import sealing_key_of
 from keyquorum.data.sealed.sealing import describe
 from keyquorum.jobs.apart import Apart
 from keyquorum.jobs.folders.bundling import EncryptedFolder
-from keyquorum.jobs.folders.folder import JobSettings
+from keyquorum.jobs.folders.folder import FolderFile, JobFolder, JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -30,6 +30,7 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.job.attachments import PRIVATE
 from keyquorum_core.job.candidates import Candidate
 from keyquorum_core.job.manifest import (
     MAX_LIFETIME,
@@ -43,6 +44,7 @@ from keyquorum_core.job.manifest import (
     sign_manifest,
     subject,
 )
+from keyquorum_core.job.private import conceal
 from keyquorum_core.job.provenance import Provenance, ProvenanceStatement
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -72,6 +74,17 @@ class PreparedJob:
     manifest: Manifest
     envelope: bytes
     binding: JobBinding
+    private: bytes = field(default=b"", repr=False)
+    """The SECRET part of a private manifest."""
+    whole: Manifest | None = None
+    """The manifest with that part."""
+
+    def bundle(self, folder: JobFolder, subjects: Sequence[Subject]) -> tuple[JobFolder, tuple[Subject, ...]]:
+        """The files of the job's bundle and their digests, with the private part."""
+        if not self.private:
+            return folder, tuple(subjects)
+        files = (FolderFile.of(PRIVATE, self.private), *folder.files)
+        return replace(folder, files=files), (*subjects, *self.manifest.subjects)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,13 +153,19 @@ def prepare(
         options=replace(settings.options, delegate=owner.delegate),
         provenance=read_statements(provenance, owner, subjects),
     )
+    whole, private = manifest, b""
+    if settings.private:
+        manifest, private = conceal(whole)
     if new_key is not None:
         manifest = new_key.seal_into(manifest, owner)
+        whole = replace(whole, options=replace(whole.options, sealed_key=manifest.options.sealed_key))
     data = payload(manifest)
     return PreparedJob(
         manifest,
         sign_manifest(manifest, owner.identity),
         JobBinding(job_id(data), subject(data), key_id, epoch),
+        private,
+        whole,
     )
 
 
@@ -196,7 +215,8 @@ async def send(
 
     A bundle of at most ``small_bytes`` goes with the opening."""
     job, until = prepared.binding.job_id, prepared.manifest.not_after
-    folder, subjects = await apart.send(connection, job, prepared.manifest, progress)
+    whole = prepared.whole or prepared.manifest
+    folder, subjects = prepared.bundle(*await apart.send(connection, job, whole, progress))
 
     async def commit(bundle: EncryptedFolder, enclosed: bytes = b"") -> Claimed[pb.Job]:
         opening = Opening(
@@ -224,7 +244,7 @@ async def send(
             await upload(connection, job, "bundle", bundle, progress, until=until)
             committed = await commit(bundle)
     await apart.remember(job)
-    return job_from_wire(committed, owner.owner_identity, job, reader=owner.identity)
+    return replace(job_from_wire(committed, owner.owner_identity, job, reader=owner.identity), manifest=whole)
 
 
 def _whole(bundle: EncryptedFolder) -> bytes:

@@ -70,8 +70,8 @@ class ArtifactAccess:
 
     async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
         job = await self.may_stat(peer, job_id, kind)
-        allowed = ("bundle", SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else OUTPUT
-        self._check_kind(kind, allowed, peer, "read", job)
+        allowed = (SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else OUTPUT
+        self._check_kind(kind, ("bundle", *allowed), peer, "read", job)
 
     @staticmethod
     def _check_kind(kind: str, allowed: tuple[str, ...], peer: Peer, what: str, job: StoredJob) -> None:

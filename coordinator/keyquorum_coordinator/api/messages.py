@@ -136,7 +136,8 @@ def _release(record: ReleaseRecord | None, proof: bytes) -> pb.Outcome:
                 epoch=receipt.epoch,
                 window=receipt.window,
                 sealed_sha256=receipt.sealed_sha256,
-                signature=receipt.signature,
+                signature=receipt.signature[:64],
+                identity_signature=receipt.signature[64:],
                 window_statement=receipt.window_statement,
             )
     return message
@@ -153,6 +154,9 @@ def health_messages(fanout: Fanout) -> list[pb.CustodianHealth]:
                 jurisdiction=link.jurisdiction,
                 reachable=link.connected,
                 regions=[each[:64] for each in link.described.regions[:1024]] if link.described else (),
+                reads_file_names=[each[:64] for each in link.described.reads_file_names[:1024]]
+                if link.described
+                else (),
                 circuit=link.circuit_state(),
                 latency_ms=1000 * link.latency.mean,
                 latency_p95_ms=1000 * link.latency.p95,

@@ -246,9 +246,9 @@ class JobsService(rpc.JobsServicer):
     async def Open(self, request: pb.OpenRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
         peer = peer_of(context)
         asked = (
-            self._job_requests.submit_and_open(peer, _submission(request.submit))
+            self._job_requests.submit_and_open(peer, _submission(request.submit), request.key_request)
             if request.HasField("submit")
-            else self._job_requests.open(peer, request.job_id)
+            else self._job_requests.open(peer, request.job_id, request.key_request)
         )
         async with aclosing(asked) as answers:
             async for event in _answer_events(answers, request.request_id):

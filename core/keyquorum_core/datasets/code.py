@@ -43,6 +43,7 @@ NOT_COVERED: Final = {
     "owner_identity": "the grant names it",
     "delegate": "it only says who signs for the owner that the grant names",
     "owner_hpke": "it receives only the job's own key",
+    "version": "it only says how custodians answer",
     "not_before": "it differs for each run, and the grant has its own end",
     "not_after": "it differs for each run, and the grant has its own end",
     "issued_at": "it differs for each run",

@@ -1,6 +1,7 @@
 """The documents and files of a job.
 
 - ``manifest``: the signed description of a job
+- ``private``: the part of a manifest that only owner and worker read
 - ``basics``: its id, and what key requests and leaves share with it
 - ``job_name``: the encrypted name of a job
 - ``file_hash``: the digests of its files

@@ -28,6 +28,7 @@ __all__ = [
     "MAX_SOFTWARE",
     "NO_DIGEST",
     "PACKS",
+    "PRIVATE",
     "SECRETS",
     "SHARED",
     "SHARED_KIND",
@@ -44,6 +45,8 @@ __all__ = [
     "write_secrets",
 ]
 
+PRIVATE: Final = ".keyquorum-manifest"
+"""The private part of a manifest. No folder gives a hidden file to its bundle, and this name sorts early."""
 FOLDER: Final = "~keyquorum/"
 PACKS: Final = FOLDER + "packs/"
 SECRETS: Final = FOLDER + "secrets"

@@ -50,7 +50,7 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
-from keyquorum_core.job.attachments import SOFTWARE, ZSTD_SUFFIX
+from keyquorum_core.job.attachments import PRIVATE, SECRETS, SOFTWARE, ZSTD_SUFFIX
 from keyquorum_core.job.basics import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
 from keyquorum_core.job.file_hash import BLAKE3
 from keyquorum_core.job.options import JobOptions
@@ -78,6 +78,7 @@ __all__ = [
     "OPENING_TYPE",
     "OUTCOMES",
     "PREDICATE_TYPE",
+    "PRIVATE_ENTRYPOINT",
     "RESULT_TYPE",
     "SMALL_BYTES",
     "ArtifactDigest",
@@ -105,6 +106,8 @@ __all__ = [
 MANIFEST_TYPE: Final = "application/vnd.in-toto+json"
 STATEMENT_TYPE: Final = "https://in-toto.io/Statement/v1"
 PREDICATE_TYPE: Final = "urn:keyquorum:job-manifest:v1"
+PRIVATE_ENTRYPOINT: Final = ("(private)",)
+"""Stands in a private manifest for the real one."""
 
 MAX_LIFETIME: Final = 30 * 24 * 3600
 """The longest time from ``not_before`` to ``not_after``, in seconds, so that a forgotten manifest expires."""
@@ -248,6 +251,8 @@ class Manifest:
             if purpose in KEY_PURPOSES:
                 raise _bad("this purpose is only for key requests", "another word", purpose)
         _check_provenance(self.provenance, self.subjects)
+        if self.options.private:
+            _check_private(self)
         if "+" not in suite_of(self.owner_hpke):  # a nested key is checked when it is used: a reader may lack liboqs
             check_public(self.owner_hpke)
         if self.options.service and not self.options.sealed_key:
@@ -278,6 +283,8 @@ class Manifest:
         needs = set(self.options.needs)
         if self.options.image and self.resources.gpus:
             needs.add("cdi")
+        if self.options.private and any(each.name == SECRETS for each in self.subjects):
+            needs.add("secrets")
         software = [each.name for each in self.subjects if each.name.startswith(SOFTWARE)]
         if self.options.image and any(name.endswith(ZSTD_SUFFIX) for name in software):
             needs.add("zstd")
@@ -308,6 +315,16 @@ def _check_subjects(subjects: tuple[Subject, ...]) -> None:
             name = name.rpartition("/")[0]
             if name in names:
                 raise _bad("a subject is both a file and a folder", "a file or a folder", ascii(name[:80]))
+
+
+def _check_private(manifest: Manifest) -> None:
+    """No value has two places. A reader of the public one would judge another job than the worker runs."""
+    options = manifest.options
+    given = options.env, options.secrets, options.executables, options.service and options.service.secrets
+    if any(given) or manifest.entrypoint != PRIVATE_ENTRYPOINT:
+        raise _bad("a private manifest shows a private member", "no entrypoint, env, secrets or executables")
+    if not any(each.name == PRIVATE and each.sha256 for each in manifest.subjects):
+        raise _bad("a private manifest names no private part", f"the subject {PRIVATE}")
 
 
 def _check_provenance(entries: tuple[Provenance, ...], subjects: tuple[Subject, ...]) -> None:

@@ -30,9 +30,14 @@ _VARIABLE: Final = _described(
 )
 _VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "texts of at most 4096 characters")
 _LEAF_ROOM: Final = 6800  # the bytes of a release's leaf that are left for its ranks and its egress
-_OF_SERVICES: Final = {"architecture", "data", "egress", "env", "packages", "sealed_key", "service", "stream"}
-_ONLY_READ: Final = dict.fromkeys(("delegate", "no_review", "pins", "worker_images"), "manifest-0.3")
-"""The options on which no worker acts, each with the format that brought it. A worker of an earlier release would
+_OF_SERVICES: Final = {
+    *["architecture", "data", "egress", "env", "packages", "private", "sealed_key", "service", "stream"]
+}
+_ONLY_READ: Final = {
+    **dict.fromkeys(("delegate", "no_review", "pins", "worker_images"), "manifest-0.3"),
+    **dict.fromkeys(("private", "version"), "manifest-0.4"),
+}
+"""The options that ask nothing of a machine, each with the format that brought it. A worker of an earlier release would
 refuse such a manifest, so the job needs a worker that reads this format. Every other option is a feature of its own."""
 MANIFEST_FORMATS: Final = frozenset(_ONLY_READ.values())
 """The features that every worker of this release has, because it can read these options."""
@@ -47,7 +52,7 @@ class JobOptions:
     """The optional members of a manifest. Raises :class:`MalformedError` for invalid values."""
 
     env: Annotated[Mapping[str, str], table(_VARIABLE, _VALUE, 64)] = field(default_factory=dict, hash=False)
-    """Environment variables. They are not secret."""
+    """Environment variables. They are secret only in a private manifest."""
     secrets: Annotated[tuple[str, ...], texts(_VARIABLE, 64)] = ()
     """The names of the secrets in the bundle."""
     egress: Annotated[tuple[str, ...], EGRESS] = ()
@@ -87,6 +92,10 @@ class JobOptions:
     service: Annotated[Service | None, SERVICE] = None
     delegate: Annotated[Delegate | None, DELEGATE] = None
     """Who signs in the owner's place."""
+    private: Bool = False
+    """Whether the command, variables and files are named only in the bundle (:mod:`keyquorum_core.job.private`)."""
+    version: Annotated[int, integer(1, 2)] = 1
+    """With 2, custodians seal the owner's shares only to one-time keys, and only post-quantum receipts count."""
 
     def __post_init__(self) -> None:
         check_members(self, "job")
@@ -102,7 +111,7 @@ class JobOptions:
                     Reason.MALFORMED, "job: bad member 'egress'", expected=EGRESS.words, actual=ANYWHERE
                 )
         elif self.egress != (ANYWHERE,) or not set(write_given(self)) <= _OF_SERVICES:
-            expected = f"sealed_key, egress {ANYWHERE}, and optionally data, stream, env, packages and architecture"
+            expected = f"sealed_key, egress {ANYWHERE}, and optionally data, stream, env, private and software"
             raise MalformedError(Reason.MALFORMED, "a service has wrong options", expected=expected)
 
     @property

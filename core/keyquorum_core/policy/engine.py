@@ -24,7 +24,7 @@ from typing import Final, TypeAlias
 import cedarpy
 
 from keyquorum_core.encoding.transcript import H, u64be
-from keyquorum_core.policy.facts import MISSING, Entity, Path, Request
+from keyquorum_core.policy.facts import EVERY_CLASSIFICATION, MISSING, Entity, Path, Request
 from keyquorum_core.policy.kinds import Readings
 from keyquorum_core.policy.policies import Policy, PolicySet, handle
 
@@ -83,6 +83,13 @@ class PolicyEngine:
         self.bundle_version = bundle_version
         self.lists = policies.lists
         """The names of the controlled lists that the policies need."""
+        self.reads_file_names = frozenset(
+            classification
+            for policy in policies.policies
+            if ("resource", "unprepared") in policy.paths
+            for classification in policy.equalities.get(("resource", "classification"), (EVERY_CLASSIFICATION,))
+        )
+        """The classifications whose jobs need a public manifest."""
         self._digest_bytes = bytes.fromhex(bundle_digest)
         self._readings = Readings(condition for policy in policies.policies for condition in policy.conditions)
         self._places = _Places(self._readings.paths)

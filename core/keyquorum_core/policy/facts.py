@@ -22,6 +22,7 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import KeyRequest
 
 __all__ = [
+    "EVERY_CLASSIFICATION",
     "MISSING",
     "NEVER_INSPECTED",
     "NO_APPROVALS",
@@ -218,6 +219,8 @@ class JobFacts:
     delegate_issuer: str = ""
     nonce: str = ""
     """Not an attribute: see :attr:`Request.salt`."""
+    private: bool = False
+    """Not an attribute: ``unprepared`` is not known, so no policy that reads it may decide."""
 
     def __post_init__(self) -> None:
         if not self.classification:
@@ -278,6 +281,7 @@ class JobFacts:
             columns=tuple(column for entry in manifest.provenance for column in entry.columns),
             epsilon_micro=min(sum(entry.epsilon_micro for entry in manifest.provenance), 2**53 - 1),
             nonce=manifest.nonce,
+            private=manifest.options.private,
         )
 
     @cached_property
@@ -286,7 +290,9 @@ class JobFacts:
         return Entity("Job", self.job_id, {k: _sorted(v) if isinstance(v, tuple) and v else v for k, v in attrs})
 
 
-_JOB_ATTRS: Final = tuple(each.name for each in fields(JobFacts) if each.name not in ("job_id", "egress", "nonce"))
+_NO_ATTRS: Final = ("job_id", "egress", "nonce", "private")
+_JOB_ATTRS: Final = tuple(each.name for each in fields(JobFacts) if each.name not in _NO_ATTRS)
+EVERY_CLASSIFICATION: Final = "*"
 
 
 @dataclass(frozen=True, slots=True)
@@ -416,6 +422,7 @@ class DataFacts:
             export_control=self.export_control,
             prepared=(),
             unprepared=(self.name,),
+            private=False,
             pipelines=(),
             columns=(),
             epsilon_micro=0,

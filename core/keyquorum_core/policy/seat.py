@@ -17,6 +17,7 @@ from keyquorum_core.policy.approvals import FindApprovals, lacking, with_approva
 from keyquorum_core.policy.engine import Decision, PolicyEngine
 from keyquorum_core.policy.explain import refusal
 from keyquorum_core.policy.facts import (
+    EVERY_CLASSIFICATION,
     Entity,
     JobFacts,
     QuorumFacts,
@@ -102,6 +103,7 @@ class PolicySeat:
     def check_submission(self, job: JobFacts) -> Decision:
         """Decide whether this job may be submitted. Raises the errors of :meth:`decide`, like all ``check_…``
         methods."""
+        self._require_file_names(job)
         return self.decide(lambda situation: situation.submit(job))
 
     def check_release(
@@ -111,9 +113,20 @@ class PolicySeat:
 
         ``logged`` is true if the ledger shows this release. Without ``approvals``, no one has approved it.
         """
+        self._require_file_names(job)
         for destination in job.egress:
             self.decide(partial(Situation.egress, job=job, destination=destination))
         return self.decide(lambda situation: situation.release(job, worker, logged=logged), approvals)
+
+    def _require_file_names(self, job: JobFacts) -> None:
+        # A private manifest could hide a file that the policy forbids.
+        if job.private and {job.classification, EVERY_CLASSIFICATION} & self.in_force()[0].reads_file_names:
+            raise RefusedError(
+                Reason.POLICY,
+                f"the policy of {self.seat} reads the names of the job's files, but its manifest is private",
+                next_step="If others may read the command, the variables and these names, set `private = false`.",
+                details={"field": "resource.unprepared"},
+            )
 
     def check_ceremony(
         self,

@@ -8,10 +8,14 @@ one at any time. The key stays the same, because only its purpose, its owner and
     context = H("keyquorum/v1/context", key id, u64be(epoch), purpose, subject)
 
 So two owners, or two purposes, never have the same key, and a job never has one of these keys.
+
+A request with the purpose ``job-key`` has no key of its own. It goes with a manifest, and names the one-time key to
+which custodians seal the owner's shares of that job.
 """
 
 from __future__ import annotations
 
+import secrets
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, ClassVar, Final
@@ -48,7 +52,9 @@ __all__ = [
     "KeyRequest",
     "SignedRequest",
     "delegate_sha256",
+    "job_request",
     "key_subject",
+    "open_job_request",
     "open_key_request",
     "open_owned",
     "open_request",
@@ -62,6 +68,9 @@ KEY_REQUEST_TYPE_2: Final = "application/vnd.keyquorum.key-request.v2+json"
 """The type of a request with any member that release 0.2 does not know."""
 MAX_REQUEST_LIFETIME: Final = 24 * 3600
 """The longest time from ``not_before`` to ``not_after``, in seconds."""
+_JOB: Final = "job-key"
+_JOB_REQUEST_SKEW: Final = 120
+_JOB_REQUEST_SECONDS: Final = 600
 
 
 def key_subject(owner: str, name: str) -> bytes:
@@ -85,7 +94,7 @@ class KeyRequest(JsonRecord, SignedRecord):
 
     key_id: KeyId
     epoch: Count
-    purpose: Annotated[str, one_of(KEY_PURPOSES)]
+    purpose: Annotated[str, one_of(KEY_PURPOSES | {_JOB})]
     name: KeyId
     classification: Annotated[str, text("[a-z0-9-]{1,32}")]
     export_control: Annotated[str, text("[A-Za-z0-9. -]{0,64}")]
@@ -138,7 +147,8 @@ class KeyRequest(JsonRecord, SignedRecord):
 
     @property
     def payload_type(self) -> str:
-        return KEY_REQUEST_TYPE_2 if self.new_data or self.slots or self.delegate is not None else KEY_REQUEST_TYPE
+        is_newer = self.new_data or self.slots or self.delegate is not None or self.purpose == _JOB
+        return KEY_REQUEST_TYPE_2 if is_newer else KEY_REQUEST_TYPE
 
     @property
     def asker(self) -> PublicIdentity:
@@ -197,6 +207,46 @@ def open_key_request(envelope: bytes, owner: PublicIdentity) -> KeyRequest:
     return request
 
 
+def job_request(manifest: Manifest, job: str, recipient: bytes, now: int, nonce: str = "") -> KeyRequest:
+    """The request of the manifest's signer for the key of ``job``. ``recipient`` is a one-time public key."""
+    return KeyRequest(
+        key_id=manifest.key_id,
+        epoch=manifest.epoch,
+        purpose=_JOB,
+        name=job,
+        classification=manifest.classification,
+        export_control=manifest.export_control,
+        owner=manifest.owner,
+        owner_identity=manifest.owner_identity,
+        delegate=manifest.delegate,
+        owner_hpke=recipient,
+        not_before=max(0, now - _JOB_REQUEST_SKEW),
+        not_after=now + _JOB_REQUEST_SECONDS,
+        issued_at=now,
+        nonce=nonce or secrets.token_hex(16),
+    )
+
+
+def open_job_request(envelope: bytes, manifest: Manifest, job: str, now: int) -> bytes:
+    """The one-time key in a current request for this job. Raises :class:`MalformedError`, and :class:`RefusedError`:
+    ``RECIPIENT``, ``SIGNATURE…``, ``WRONG_JOB``, ``NOT_YET_VALID``, ``EXPIRED``."""
+    # Shares for the key file's lasting key would open the job after its epoch's end.
+    if not envelope:
+        raise RefusedError(
+            Reason.RECIPIENT,
+            "this job's key goes only to a one-time key of its owner",
+            expected="a signed key request",
+            next_step="Use a client of release 0.4 or later.",
+        )
+    request = KeyRequest.verify(envelope, manifest.signer)
+    # The coordinator could bring a request whose one-time key was meant for something else.
+    if request != job_request(manifest, job, request.owner_hpke, request.issued_at, request.nonce):
+        raise RefusedError(Reason.WRONG_JOB, "the key request is not for this job", expected=job, actual=request.name)
+    # It could keep a request until the one-time key is found in an old copy of the owner's memory.
+    manifests.check_window(request, now)
+    return request.owner_hpke
+
+
 @dataclass(frozen=True, slots=True)
 class SignedRequest:
     """The document that a release is for, a job's manifest or a key request, and its payload."""
@@ -209,6 +259,8 @@ class SignedRequest:
         document, digest = self.document, subject(self.payload)
         job = job_id(self.payload)
         if isinstance(document, KeyRequest):
+            if document.purpose == _JOB:
+                raise RefusedError(Reason.WRONG_JOB, "a request for a job's key counts only with that job's manifest")
             # No key is derived in the context of a request for slots. It only names their contributions.
             about = digest if document.slots else key_subject(document.owner, document.name)
             return JobBinding(job, digest, document.key_id, document.epoch, document.purpose, about)

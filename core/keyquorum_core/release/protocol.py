@@ -2,7 +2,8 @@
 
 A custodian seals its share to the recipient and signs the answer with a short-lived Ed25519 *answer key*. The
 custodian's hybrid identity certifies a new answer key for every 30-second window, in a :class:`Window` statement that
-is signed ahead of the releases (docs/adr/0005-short-lived-answer-keys.md). Whether to release is decided elsewhere.
+is signed ahead of the releases (docs/adr/0005-short-lived-answer-keys.md). An answer to a job's worker is kept as a
+:class:`Receipt`, which counts for ever. So the identity signs it too. Whether to release is decided elsewhere.
 Exact bytes: docs/spec/release.md.
 """
 
@@ -23,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from keyquorum_core.ceremony.key_policy import MAX_LEASE, MIN_LEASE
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signed_record import SignedRecord
-from keyquorum_core.crypto.signing import PublicIdentity, ed25519_public
+from keyquorum_core.crypto.signing import Identity, PublicIdentity, ed25519_public
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, decode_contributions, encode_contributions
 from keyquorum_core.encoding.members import Cluster, Count, CustodianId, JsonRecord, Time, text
 from keyquorum_core.encoding.names import JOB_ID, KEY_ID, SHA256_HEX, check, within
@@ -38,6 +39,7 @@ from keyquorum_core.release.slots import MAX_SLOTS
 from keyquorum_core.times import between, duration, moment
 
 __all__ = [
+    "IDENTITY_SIGNATURE",
     "LEAF_TYPE",
     "NOT_ACCEPTED",
     "NO_LEASE",
@@ -59,10 +61,13 @@ __all__ = [
     "make_window",
     "open_share",
     "open_window",
+    "receipt_message",
     "require_current",
     "share_info",
     "sign_answer",
+    "sign_receipt",
     "verify_answer",
+    "verify_identity_signature",
     "verify_receipt",
     "window_in_words",
     "window_of",
@@ -74,6 +79,8 @@ NOT_ACCEPTED: Final = frozenset(
     {Reason.MEASUREMENT, Reason.TCB, Reason.VMPL, Reason.PLATFORM, Reason.CHIP_ID, Reason.PROVENANCE}
 )
 """The reasons that an unchanged machine gets when a grace period ends, or when operators accept less."""
+IDENTITY_SIGNATURE: Final = 64 + 3309
+"""The bytes of an Ed25519 and an ML-DSA-65 signature."""
 WINDOW_SECONDS: Final = 30
 WINDOW_LIFETIME: Final = 2 * WINDOW_SECONDS
 """Answer key and nonce of a window stay valid during the next window, for requests that are under way at its end."""
@@ -364,6 +371,7 @@ class Receipt:
     window: int
     sealed_sha256: bytes
     signature: bytes
+    identity_signature: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,10 +384,12 @@ class Answer:
     window: int
     sealed: bytes
     signature: bytes
+    identity_signature: bytes = b""
+    """Only for a job's worker (:func:`sign_receipt`)."""
 
     def receipt(self) -> Receipt:
-        digest = hashlib.sha256(self.sealed).digest()
-        return Receipt(self.custodian, self.key_id, self.epoch, self.window, digest, self.signature)
+        named = self.custodian, self.key_id, self.epoch, self.window
+        return Receipt(*named, hashlib.sha256(self.sealed).digest(), self.signature, self.identity_signature)
 
 
 def sign_answer(
@@ -395,6 +405,27 @@ def sign_answer(
     """Signs an answer with the answer key of window number ``window``."""
     message = answer_message(subject, leaf_hash, custodian_id, key_id, epoch, window, sealed)
     return Answer(custodian_id, key_id, epoch, window, sealed, answer_private.sign(message))
+
+
+def receipt_message(receipt: Receipt, subject: bytes, leaf_hash: bytes) -> bytes:
+    """The bytes that a custodian's identity signs for a receipt."""
+    named = receipt.custodian, receipt.key_id, receipt.epoch, receipt.window
+    return transcript("keyquorum/v1/receipt", _message(subject, leaf_hash, *named, receipt.sealed_sha256))
+
+
+def sign_receipt(answer: Answer, identity: Identity, subject: bytes, leaf_hash: bytes) -> Answer:
+    """Adds the identity's two signatures: Ed25519, then ML-DSA-65."""
+    pair = identity.sign_pair(receipt_message(answer.receipt(), subject, leaf_hash))
+    return replace(answer, identity_signature=b"".join(pair))
+
+
+def verify_identity_signature(receipt: Receipt, identity: PublicIdentity, subject: bytes, leaf_hash: bytes) -> None:
+    """Raises :class:`RefusedError` (``SIGNATURE_MISSING``, ``SIGNATURE``)."""
+    signatures = receipt.identity_signature
+    if not signatures:
+        message = f"the receipt of {receipt.custodian} has no post-quantum signature"
+        raise RefusedError(Reason.SIGNATURE_MISSING, message, details={"custodian": receipt.custodian})
+    identity.verify(receipt_message(receipt, subject, leaf_hash), signatures[:64], signatures[64:])
 
 
 def window_in_words(number: int) -> str:

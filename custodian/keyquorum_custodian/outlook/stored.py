@@ -111,7 +111,7 @@ def _service(envelope: bytes, inputs: list[DataInput]) -> Stored:
         counts_runs=any(grant is not None and grant.runs for _, grant in sets),
         images=sorted({image for each in named for image in each}) if all(named) else (),
     )
-    options = replace(signed.options, sealed_key=b"-", env={})
+    options = replace(signed.options, sealed_key=b"-", env={}, private=False)
     small = replace(signed, subjects=signed.subjects[:1], provenance=(), entrypoint=("-",), options=options)
     service = StoredService(small, manifests.subject(payload), facts)
     encoded = subject.SerializeToString(), needs.SerializeToString()

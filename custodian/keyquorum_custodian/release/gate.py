@@ -10,13 +10,13 @@ from dataclasses import dataclass
 
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.release.protocol import Answer, sign_answer
+from keyquorum_core.release.protocol import Answer, sign_answer, sign_receipt
 from keyquorum_custodian.canary import Canary
 from keyquorum_custodian.decide.permits import ReleasePermit
 from keyquorum_custodian.decide.release.checks import Checks
 from keyquorum_custodian.decide.release.dry_runs import DryRun
 from keyquorum_custodian.decide.release.leases import lease_for
-from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, NOWHERE, FirstLeaf, Inclusion
+from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, NOWHERE, FirstLeaf, Inclusion, is_service
 from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.keys.data_epochs import DataEpochs
 from keyquorum_custodian.keys.seeds import Computed
@@ -155,9 +155,12 @@ class Gate:
             return Answer(me, epoch.key_id, epoch.epoch, window.number, b"", b"")
         falsify = self._canary.falsifier(epoch.key_id, epoch.policy)
         sealed = seeds.sealed_share(permit, me, self._data_epochs, computed, falsify)
-        return sign_answer(
+        answer = sign_answer(
             window.answer_key, permit.subject, permit.leaf_hash, me, epoch.key_id, epoch.epoch, window.number, sealed
         )
+        if permit.appraisal is None or is_service(permit.signed):  # only a job's result has receipts
+            return answer
+        return sign_receipt(answer, self._windows.identity, permit.subject, permit.leaf_hash)
 
     def _record(self, permit: ReleasePermit, request: ReleaseRequest, answer: Answer) -> tuple[Group, bool]:
         """Add the release, and a worker's lease, to the keystore's next commit. The second value is whether it counts

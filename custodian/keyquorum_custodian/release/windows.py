@@ -35,7 +35,7 @@ class Windows:
     def __init__(self, cluster: str, custodian_id: str, identity: Identity, clock: Callable[[], float]) -> None:
         self._cluster = cluster
         self._custodian_id = custodian_id
-        self._identity = identity
+        self.identity = identity
         self._clock = clock
         self._boot_secret = os.urandom(32)
         self._open: dict[int, OpenWindow] = {}
@@ -56,7 +56,7 @@ class Windows:
             key = Ed25519PrivateKey.generate()
             public = key.public_key().public_bytes_raw()
             statement = make_window(self._cluster, self._custodian_id, number, self._boot_secret, public)
-            made = OpenWindow(number, key, statement.sign(self._identity))
+            made = OpenWindow(number, key, statement.sign(self.identity))
             # The first thread wins, so that a window never has two answer keys.
             window = self._open.setdefault(number, made)
             # Iterates over a copy, because another thread may add a window.

@@ -138,7 +138,7 @@ def service_trial(
     for file in found.files:
         with file.open() as opened:
             code[file.name] = (opened.read(), file.executable)
-    contents = Contents(read_secrets(code.pop(SECRETS)[0], manifest.service.secrets), code)
+    contents = Contents(read_secrets(code.pop(SECRETS)[0], manifest.service.secrets), code, manifest)
     _announce_installation(manifest, note)
     return _in_child(lambda: try_service(manifest, contents, samples, seconds, network=trust), _text(show))
 

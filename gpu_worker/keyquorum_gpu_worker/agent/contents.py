@@ -13,9 +13,10 @@ from pathlib import Path
 from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.artifact import DecryptingReader, binding
-from keyquorum_core.job.attachments import SECRETS, SOFTWARE, Secret, read_secrets
+from keyquorum_core.job.attachments import PRIVATE, SECRETS, SOFTWARE, Secret, read_secrets
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.private import reveal
 from keyquorum_core.job.service import MAX_BUNDLE, PACKAGES_MOUNT
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_gpu_worker.agent.leasing import Leasing
@@ -35,6 +36,8 @@ class Contents:
 
     secrets: Mapping[str, Secret]
     code: Mapping[str, tuple[bytes, bool]]
+    manifest: Manifest
+    """With its private part, if it has one."""
 
 
 def open_bundle(bundle: bytes, root: bytes, manifest: Manifest, service: JobBinding) -> Contents:
@@ -42,13 +45,15 @@ def open_bundle(bundle: bytes, root: bytes, manifest: Manifest, service: JobBind
     key, limits = service.key_from(root).purpose_key("bundle"), BundleLimits(max_total_bytes=MAX_BUNDLE)
     with DecryptingReader(key, io.BytesIO(bundle), binding(service.job_id, "bundle")) as reader:
         files = {each.name: (each.reader.readall(), each.executable) for each in read_bundle(reader, limits)}
+    if manifest.options.private:
+        manifest = reveal(manifest, files.pop(PRIVATE, (b"", False))[0])
     digests = {name: hashlib.sha256(data).hexdigest() for name, (data, _) in files.items()}
     expected = {each.name: each.sha256 for each in manifest.subjects}
     if manifest.options.packages and PACKAGES_MOUNT in manifest.options.data:  # install_packages compares the wheels
         expected = {name: digest for name, digest in expected.items() if not name.startswith(SOFTWARE)}
     if digests != expected or SECRETS not in files:
         raise RefusedError(Reason.DIGEST, "the service's files are not those that its manifest names")
-    return Contents(read_secrets(files.pop(SECRETS)[0], manifest.service.secrets), files)
+    return Contents(read_secrets(files.pop(SECRETS)[0], manifest.service.secrets), files, manifest)
 
 
 def placements(manifest: Manifest, listed: Sequence[Placement] | None, access: Access) -> Sequence[Placement]:

@@ -153,7 +153,8 @@ class _Keeper:
             try:
                 command.become()
             except OSError as error:
-                _say(self._agent, error=f"{command.arguments[0]}: {error}")
+                # Like its output, the name of the program can be private.
+                _say(self._agent, error=f"{command.arguments[0]}: {error}" if command.logs else type(error).__name__)
             finally:
                 os._exit(126)
 

@@ -21,7 +21,13 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.release.answers import in_words
 from keyquorum_gpu_worker.agent.confinement import INSIDE, ConfinedCommand
-from keyquorum_gpu_worker.agent.contents import Contents, open_bundle, placements, write_code, write_files
+from keyquorum_gpu_worker.agent.contents import (
+    Contents,
+    open_bundle,
+    placements,
+    write_code,
+    write_files,
+)
 from keyquorum_gpu_worker.agent.folder import Folder
 from keyquorum_gpu_worker.agent.footprint import return_memory
 from keyquorum_gpu_worker.agent.http_interface import SecretServer
@@ -49,13 +55,14 @@ class Exec:
     readable: Sequence[str]
 
 
-def _require_allowed(manifest: Manifest, asked: Exec | None) -> None:
+def _require_allowed(manifest: Manifest, asked: Exec | None, entrypoint: tuple[str, ...] | None) -> None:
+    """``manifest`` is the signed one, which the host may see. ``entrypoint`` is None while it is not known."""
     name = manifest.service.name
     if manifest.service.shared:
         if asked is not None and not asked.arguments:
             step = "Use `agent run`, or `agent exec -- COMMAND`."
             raise RefusedError(Reason.POLICY, f"service {name} has no entrypoint", next_step=step)
-    elif asked is None or asked.readable or asked.arguments not in ((), manifest.entrypoint):
+    elif asked is None or asked.readable or (entrypoint is not None and asked.arguments not in ((), entrypoint)):
         raise RefusedError(
             Reason.POLICY,
             f"the owner of service {name} allows only its own entrypoint",
@@ -227,11 +234,13 @@ class AgentSession:
         """Start the version that was fetched. ``earlier`` is the id of the one that runs until this one is ready."""
         leasing, settings, asked, top = self._leasing, self._settings, self._asked, self._folder.files
         manifest = leasing.manifest
-        _require_allowed(manifest, asked)
+        _require_allowed(manifest, asked, None if manifest.options.private else manifest.entrypoint)
         require_python(manifest)
         user = None if asked is None else choose_user(top)
         access = settings.access if asked is None else Access(user or -1, user or -1)
-        files = placements(manifest, settings.files if asked is None else None, access)
+        wanted = settings.files if asked is None else None
+        if not manifest.options.private:  # a mistake in agent.toml then causes no release
+            placements(manifest, wanted, access)
         parts, grant = await leasing.lease()
         self._lease = JobLease(grant)
         self._extend(grant)
@@ -240,6 +249,9 @@ class AgentSession:
         if not earlier:
             self._spawn(leasing.stay(self._renew_now))
         contents = open_bundle(bundle, parts.key(0), manifest, leasing.binding)
+        manifest = contents.manifest
+        _require_allowed(leasing.manifest, asked, manifest.entrypoint)
+        files = placements(manifest, wanted, access)
         if self._over():  # the answers came too late
             return
         await write_files(self._folder.next_files if earlier else top, files, contents, parts, leasing, self._finish)

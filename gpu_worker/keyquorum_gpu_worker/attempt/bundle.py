@@ -6,7 +6,7 @@ import asyncio
 import io
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
 from keyquorum_core.derivation import DerivedKey
@@ -15,16 +15,17 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.attachments import NO_DIGEST, SHARED, SHARED_KIND, SharedBundle, StoredPart
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
+from keyquorum_core.job.private import MAX_PRIVATE, find_private, reveal
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.transfer import download_through
 from keyquorum_runtime.caller.transfer import Waits
 
-__all__ = ["StoredBundle", "find_bundle", "stored_apart"]
+__all__ = ["StoredBundle", "find_bundle", "revealed", "stored_apart"]
 
 T = TypeVar("T")
 _AT_ONCE: Final = 8 << 10  # to start a thread takes longer than to unpack so few bytes
-_REFERENCE: Final = BundleLimits(max_files=1, max_file_bytes=1024)
+_REFERENCE: Final = BundleLimits(max_files=2, max_file_bytes=MAX_PRIVATE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,12 +59,24 @@ class StoredBundle:
         )
 
 
-async def find_bundle(link: Link, documents: JobDocuments, key: DerivedKey, waits: Waits) -> StoredBundle:
-    """The caller must compare the files with the job's own manifest. Raises :class:`KeyquorumError`."""
+def _own_bundle(documents: JobDocuments, key: DerivedKey) -> StoredBundle:
     opening, bound = documents.opening, binding(documents.job_id, "bundle")
-    own = StoredBundle(
+    return StoredBundle(
         documents, "bundle", opening.bundle_size, opening.bundle_sha256, key.purpose_key("bundle"), bound
     )
+
+
+async def revealed(link: Link, documents: JobDocuments, key: DerivedKey, waits: Waits) -> JobDocuments:
+    """The documents with the whole manifest. Raises :class:`KeyquorumError`."""
+    if not documents.manifest.options.private:
+        return documents
+    part = await _own_bundle(documents, key).read(link, find_private, waits)
+    return replace(documents, manifest=reveal(documents.manifest, part))
+
+
+async def find_bundle(link: Link, documents: JobDocuments, key: DerivedKey, waits: Waits) -> StoredBundle:
+    """The caller must compare the files with the job's own manifest. Raises :class:`KeyquorumError`."""
+    own = _own_bundle(documents, key)
     other = documents.manifest.options.folder_of
     if not other:
         return own
@@ -84,7 +97,7 @@ def stored_apart(documents: JobDocuments, parts: Mapping[str, StoredPart]) -> li
 
 def _reference(key: bytes, source: Source, bound: bytes) -> SharedBundle:
     with DecryptingReader(key, source, bound) as reader:
-        files = {file.name: file.reader.read() for file in read_bundle(reader, _REFERENCE)}
+        files = {file.name: file.reader.readall() for file in read_bundle(reader, _REFERENCE)}
     if SHARED not in files:
         raise RefusedError(Reason.BUNDLE, "the job uses the folder of another job, but lacks its key", expected=SHARED)
     return SharedBundle.parse(files[SHARED])

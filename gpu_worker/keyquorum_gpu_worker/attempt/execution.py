@@ -14,7 +14,7 @@ from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
 from keyquorum_core.job.manifest import SMALL_BYTES, Manifest
-from keyquorum_gpu_worker.attempt.bundle import find_bundle, stored_apart
+from keyquorum_gpu_worker.attempt.bundle import find_bundle, revealed, stored_apart
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.holding import Holder
 from keyquorum_gpu_worker.attempt.interim import Interim
@@ -46,10 +46,10 @@ another worker gets the job."""
 def head_start_for(around: Surroundings, manifest: Manifest) -> HeadStart | None:
     """Begin to build the job's jail, if it depends on nothing that is encrypted."""
     options = manifest.options
-    if manifest.software_id or options.data or options.secrets or options.egress or options.nodes > 1:
+    if manifest.software_id or options.data or "secrets" in manifest.needs or options.egress or options.nodes > 1:
         return None
-    setup = Setup(gpus=take_gpus(around.gpus, manifest.resources.gpus), variables=options.env)
-    return HeadStart.begin(around.scratch, manifest.entrypoint, manifest.resources, setup)
+    setup = Setup(gpus=take_gpus(around.gpus, manifest.resources.gpus))
+    return HeadStart.begin(around.scratch, manifest.resources, setup)
 
 
 class Execution:
@@ -79,6 +79,7 @@ class Execution:
         self._interim = interim
         self._data = data
         self._begun = False
+        self._is_private = documents.manifest.options.private
         # The coordinator's store accepts a log that is only a little larger than the output limit.
         self._log_bytes = min(around.log_bytes, (documents.manifest.resources.output_mib + 3) << 20)
 
@@ -92,6 +93,9 @@ class Execution:
             try:
                 folder = ahead.folder if ahead else ScratchFolder(around.scratch, user)
                 stack.callback(ahead.close if ahead else folder.remove)
+                self._enter("downloading")
+                waits = around.waits(self._beat, "downloading")
+                self._documents = await revealed(around.link, self._documents, self._key, waits)
                 manifest = self._documents.manifest
                 # Without namespaces, a job can set the modes and times of its software. In the cache, they would
                 # carry data to the grantee's next job, or change what reviewed code does.
@@ -101,13 +105,10 @@ class Execution:
                 stack.callback(environment.close)
                 if folder.protection == "none":
                     around.said("the job's folder is on a disk, not in memory", {"folder": str(around.scratch)})
-                self._enter("downloading")
                 await self._unpack(folder, user, environment)
                 if data.granted:  # the installer handles the grantee's files, and the grantee gets its log
                     await self._install(environment)
-                await data.decrypt(
-                    self._documents, folder, user, around.waits(self._beat, "downloading"), self._stop.set
-                )
+                await data.decrypt(self._documents, folder, user, waits, self._stop.set)
                 await self._install(environment)
                 holder = await asyncio.to_thread(self._holder, folder, files) if data.reviewers else None
                 await self._prepared(environment)
@@ -132,6 +133,9 @@ class Execution:
                     end.log, end.reason = bytearray(), ""
                     end.exit_code = min(abs(end.exit_code), 1)
                     error = type(error)(error.reason, "a grant withholds the details")
+                if self._is_private and (error.expected or error.actual):  # these values can name the job's files
+                    end.log += f"[keyquorum: {error}]\n".encode(errors="replace")
+                    error = type(error)(error.reason, error.message, next_step=error.next_step)
                 if end.outcome == "refused" and error.reason in _OF_THIS_MACHINE:
                     raise error from None
                 end.refuse(error)
@@ -242,6 +246,8 @@ class Execution:
             if await self._is_interrupted(run):
                 wipe(run.log)
                 raise JobInterruptedError(Reason.STATE, "the job was stopped together with its worker")
+            if self._is_private:
+                run.move_names_to_log()
             run = self._data.screen(run)
         except asyncio.CancelledError:
             self._stop.set()

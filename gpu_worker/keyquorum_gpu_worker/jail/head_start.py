@@ -1,12 +1,14 @@
 """Builds a job's jail around its empty folder, while the worker still waits for the job's key.
 
-The launcher takes all of its steps, but waits before the job's program. It is used only if the job then needs exactly
-this jail. Otherwise it is ended, and the job gets a new one.
+The launcher takes all of its steps, but waits before the job's program. It gets the command and the variables only
+then, because a private manifest has them in its bundle. It is used only if the job needs exactly this jail. Otherwise
+it is ended, and the job gets a new one.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 from dataclasses import replace
@@ -32,14 +34,14 @@ class HeadStart:
         self._launcher: spare.Launcher | None = launcher
 
     @classmethod
-    def begin(cls, scratch: Path, entrypoint: tuple[str, ...], resources: Resources, setup: Setup) -> HeadStart | None:
+    def begin(cls, scratch: Path, resources: Resources, setup: Setup) -> HeadStart | None:
         """None if no launcher is at hand, or if anything fails. The job's usual start then reports the error."""
         if not spare.has_copy():
             return None
         with contextlib.suppress(KeyquorumError, OSError), contextlib.ExitStack() as on_error:
             user = choose_user(scratch)
             folder = on_error.enter_context(ScratchFolder(scratch, user))
-            spec = specify(entrypoint, folder, resources, user, setup)
+            spec = specify((), folder, resources, user, setup)
             begun = cls(folder, user, spec, launcher := spare.take())
             on_error.callback(begun.close)
             with launcher.spec:
@@ -49,12 +51,18 @@ class HeadStart:
         return None
 
     def take(self, spec: JailSpec) -> spare.Launcher | None:
-        """The launcher, if it has this specification. It starts the program when a byte is sent to its report."""
+        """The launcher, if it has this specification. It runs what :meth:`program` sends to its report."""
         # A jail that was built for other limits or files must not run the job.
-        if spec != self._spec:
+        if replace(spec, arguments=(), environment=self._spec.environment) != self._spec:
             self._end_launcher()
         launcher, self._launcher = self._launcher, None
         return launcher
+
+    def program(self, spec: JailSpec) -> bytes:
+        """One line with the arguments, and the variables that the launcher does not have yet."""
+        known = self._spec.environment
+        further = {name: value for name, value in spec.environment.items() if known.get(name) != value}
+        return json.dumps([spec.arguments, further]).encode() + b"\n"
 
     def close(self) -> None:
         """End the launcher unless it was taken, and remove the folder. A second call does nothing."""

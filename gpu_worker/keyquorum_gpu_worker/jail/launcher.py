@@ -31,7 +31,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from typing import NoReturn
 
 from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, notifications, own_root, seccomp
@@ -87,7 +87,7 @@ class JailSpec:
     detached: dict[str, int] = field(default_factory=dict)
     """The descriptors of those sources of ``mounts`` that are not in their places yet."""
     waits: bool = False
-    """Whether the program starts only when a byte arrives on the descriptor of the reports."""
+    """Whether the arguments and further variables come later, as one line on the descriptor of the reports."""
 
     @property
     def descriptors(self) -> tuple[int, ...]:
@@ -278,12 +278,22 @@ class _Launcher:
         self.step("landlock", lambda: self._confine_files(supervisor=False))
         self.step("folder", lambda: os.chdir(spec.folder))
         self.step("seccomp", lambda: self._filter_calls(to_supervisor))
-        if spec.waits and not os.read(self._report, 1):  # the worker has given up the job
-            os._exit(REFUSED_STATUS)
+        if spec.waits:
+            self._wait_for_program()
         self._layers["seccomp"] = True
         self.say(event="jailed", layers=self._layers)
         self.step("exec", self._exec)
         os._exit(REFUSED_STATUS)
+
+    def _wait_for_program(self) -> None:
+        line = b""
+        while not line.endswith(b"\n"):
+            piece = os.read(self._report, 1 << 16)
+            if not piece:  # the worker has given up the job
+                os._exit(REFUSED_STATUS)
+            line += piece
+        arguments, variables = json.loads(line)
+        self._spec = replace(self._spec, arguments=tuple(arguments), environment=self._spec.environment | variables)
 
     @property
     def _own_network(self) -> bool:

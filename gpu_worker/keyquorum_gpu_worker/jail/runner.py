@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import selectors
 import signal
 import socket
@@ -30,6 +31,8 @@ CHECK_SECONDS = 900
 """The limit for a job that checks the machine. It ends a job that hangs, and is far above what a slow machine needs."""
 LOG_BYTES = 16 << 20
 _MAX_REPORT = 64 << 10
+_NOT_STARTED = "the job could not be started: "
+_STEP_AND_CAUSE = re.compile(_NOT_STARTED + r"\w+: \w+(: \[Errno \d+\] [^:]*)?")
 
 
 @dataclass(slots=True)
@@ -46,6 +49,12 @@ class JobRun:
     layers: dict[str, object]
     """The protections that confined the job: namespaces, other_user, landlock (ABI) and seccomp."""
     seconds: float
+
+    def move_names_to_log(self) -> None:
+        """The reason is public, and that of a failed start names the program."""
+        if harmless := _STEP_AND_CAUSE.match(self.reason):
+            self.log += f"[keyquorum: {self.reason}]\n".encode(errors="replace")
+            self.reason = harmless[0]
 
 
 class _Output:
@@ -112,8 +121,8 @@ def run_job(
         to_launcher, log = launcher.spec, launcher.log
         try:
             with contextlib.suppress(BrokenPipeError):  # the launcher has already ended; its report says why
-                if waiting:
-                    launcher.report.send(b".")
+                if begun is not None and waiting:
+                    launcher.report.sendall(begun.program(spec))
                 else:
                     with to_launcher:
                         to_launcher.write(spec.to_json())
@@ -158,7 +167,7 @@ class _Events:
         """Returns False at the report's end."""
         try:
             data, listeners, _, _ = socket.recv_fds(report, 1 << 16, 1)
-        except ConnectionResetError:  # a launcher that should wait has ended before it read its byte
+        except ConnectionResetError:  # a launcher that should wait has ended before it read its program
             return False
         for descriptor in listeners:
             next(self._egress)(socket.socket(fileno=descriptor))
@@ -211,7 +220,7 @@ def _drain(log: int, output: _Output) -> None:
 def _conclude(output: _Output, events: _Events, watch: Watch, seconds: float, survivors: list[int]) -> JobRun:
     log = output.finish()
     if events.refused.startswith(("exec:", "folder:")):
-        return JobRun("failed", 127, f"the job could not be started: {events.refused}", log, events.layers, seconds)
+        return JobRun("failed", 127, _NOT_STARTED + events.refused, log, events.layers, seconds)
     if events.refused or (not events.jailed and watch.verdict is None):
         raise RefusedError(
             Reason.SANDBOX,

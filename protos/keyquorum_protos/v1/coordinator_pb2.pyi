@@ -631,6 +631,7 @@ class CustodianHealth(_message.Message):
     LAST_ERROR_FIELD_NUMBER: _builtins.int
     CLOCK_SKEW_MS_FIELD_NUMBER: _builtins.int
     REGIONS_FIELD_NUMBER: _builtins.int
+    READS_FILE_NAMES_FIELD_NUMBER: _builtins.int
     custodian: _builtins.str
     jurisdiction: _builtins.str
     reachable: _builtins.bool
@@ -645,6 +646,10 @@ class CustodianHealth(_message.Message):
     def regions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The regions in the custodian's inventory. Empty in earlier releases."""
 
+    @_builtins.property
+    def reads_file_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in the custodian's DescribeResponse."""
+
     def __init__(
         self,
         *,
@@ -657,10 +662,11 @@ class CustodianHealth(_message.Message):
         last_error: _builtins.str = ...,
         clock_skew_ms: _builtins.int = ...,
         regions: _abc.Iterable[_builtins.str] | None = ...,
+        reads_file_names: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["circuit", b"circuit", "clock_skew_ms", b"clock_skew_ms", "custodian", b"custodian", "jurisdiction", b"jurisdiction", "last_error", b"last_error", "latency_ms", b"latency_ms", "latency_p95_ms", b"latency_p95_ms", "reachable", b"reachable", "regions", b"regions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["circuit", b"circuit", "clock_skew_ms", b"clock_skew_ms", "custodian", b"custodian", "jurisdiction", b"jurisdiction", "last_error", b"last_error", "latency_ms", b"latency_ms", "latency_p95_ms", b"latency_p95_ms", "reachable", b"reachable", "reads_file_names", b"reads_file_names", "regions", b"regions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1458,8 +1464,11 @@ class OpenRequest(_message.Message):
     JOB_ID_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     SUBMIT_FIELD_NUMBER: _builtins.int
+    KEY_REQUEST_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     request_id: _builtins.str
+    key_request: _builtins.bytes
+    """For a manifest of version 2: DSSE envelope of the key request that names the owner's one-time key."""
     @_builtins.property
     def submit(self) -> Global___SubmitRequest:
         """In place of a call of Submit before this one. Only if the roster has a cluster id."""
@@ -1470,10 +1479,11 @@ class OpenRequest(_message.Message):
         job_id: _builtins.str = ...,
         request_id: _builtins.str = ...,
         submit: Global___SubmitRequest | None = ...,
+        key_request: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["submit", b"submit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "request_id", b"request_id", "submit", b"submit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "key_request", b"key_request", "request_id", b"request_id", "submit", b"submit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2056,6 +2066,7 @@ class Receipt(_message.Message):
     SEALED_SHA256_FIELD_NUMBER: _builtins.int
     SIGNATURE_FIELD_NUMBER: _builtins.int
     WINDOW_STATEMENT_FIELD_NUMBER: _builtins.int
+    IDENTITY_SIGNATURE_FIELD_NUMBER: _builtins.int
     custodian: _builtins.str
     key_id: _builtins.str
     epoch: _builtins.int
@@ -2063,6 +2074,7 @@ class Receipt(_message.Message):
     sealed_sha256: _builtins.bytes
     signature: _builtins.bytes
     window_statement: _builtins.bytes
+    identity_signature: _builtins.bytes
     def __init__(
         self,
         *,
@@ -2073,10 +2085,11 @@ class Receipt(_message.Message):
         sealed_sha256: _builtins.bytes = ...,
         signature: _builtins.bytes = ...,
         window_statement: _builtins.bytes = ...,
+        identity_signature: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["custodian", b"custodian", "epoch", b"epoch", "key_id", b"key_id", "sealed_sha256", b"sealed_sha256", "signature", b"signature", "window", b"window", "window_statement", b"window_statement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["custodian", b"custodian", "epoch", b"epoch", "identity_signature", b"identity_signature", "key_id", b"key_id", "sealed_sha256", b"sealed_sha256", "signature", b"signature", "window", b"window", "window_statement", b"window_statement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

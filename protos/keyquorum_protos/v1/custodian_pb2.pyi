@@ -57,7 +57,7 @@ class ReleaseRequest(_message.Message):
     tree_size: _builtins.int
     presentation: _builtins.bytes
     """With evidence: a DSSE envelope that proves that the worker itself presents the evidence for this job. It is signed
-    with the signing key in the evidence.
+    with the signing key in the evidence. Without evidence, for a manifest of version 2: the owner's key request.
     """
     first_leaf: _builtins.bytes
     """Only for a job whose epoch is retired: its job.submitted leaf (exact bytes), the index of this leaf, and its
@@ -384,6 +384,7 @@ class Share(_message.Message):
     WINDOW_FIELD_NUMBER: _builtins.int
     SEALED_FIELD_NUMBER: _builtins.int
     SIGNATURE_FIELD_NUMBER: _builtins.int
+    IDENTITY_SIGNATURE_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     epoch: _builtins.int
     window: _builtins.int
@@ -392,6 +393,8 @@ class Share(_message.Message):
     """The contributions, sealed with HPKE. Only the recipient can open them."""
     signature: _builtins.bytes
     """The Ed25519 signature of the answer message, 64 bytes (docs/spec/release.md)."""
+    identity_signature: _builtins.bytes
+    """Only for a job's worker: the Ed25519 and the ML-DSA-65 signature of the custodian's identity, for the receipt."""
     def __init__(
         self,
         *,
@@ -400,10 +403,11 @@ class Share(_message.Message):
         window: _builtins.int = ...,
         sealed: _builtins.bytes = ...,
         signature: _builtins.bytes = ...,
+        identity_signature: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "key_id", b"key_id", "sealed", b"sealed", "signature", b"signature", "window", b"window"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "identity_signature", b"identity_signature", "key_id", b"key_id", "sealed", b"sealed", "signature", b"signature", "window", b"window"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -537,6 +541,7 @@ class DescribeResponse(_message.Message):
     SEALED_FIELD_NUMBER: _builtins.int
     SCHEME_FIELD_NUMBER: _builtins.int
     REGIONS_FIELD_NUMBER: _builtins.int
+    READS_FILE_NAMES_FIELD_NUMBER: _builtins.int
     RELEASE_GROUP_FIELD_NUMBER: _builtins.int
     TAKES_STEPS_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
@@ -617,6 +622,10 @@ class DescribeResponse(_message.Message):
         """The regions of the machines in the inventory, at most 1024. Empty in earlier releases."""
 
     @_builtins.property
+    def reads_file_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The classifications for which the policy reads the names of files, or "*" for all. At most 1024."""
+
+    @_builtins.property
     def ledger_vouchers(self) -> _containers.RepeatedCompositeFieldContainer[Global___LedgerVoucher]:
         """The time until which each of the other custodians and witnesses has confirmed it."""
 
@@ -660,6 +669,7 @@ class DescribeResponse(_message.Message):
         sealed: _builtins.bool = ...,
         scheme: _builtins.str = ...,
         regions: _abc.Iterable[_builtins.str] | None = ...,
+        reads_file_names: _abc.Iterable[_builtins.str] | None = ...,
         release_group: _builtins.int = ...,
         takes_steps: _builtins.bool = ...,
         restored: _builtins.bool = ...,
@@ -681,7 +691,7 @@ class DescribeResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -22,6 +22,7 @@ from keyquorum_core.job import manifest as m
 from keyquorum_core.job import telemetry as t
 from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.private import conceal
 from keyquorum_core.job.provenance import PROVENANCE_TYPE, ProvenanceStatement
 from keyquorum_core.job.statements import OPENING_TYPE_2
 from keyquorum_core.release import key_request as k
@@ -105,6 +106,78 @@ def manifest_options() -> None:
         vectors.append({"name": name, "operation": "parse", "payload": b64(changed), "expect": "MALFORMED"})
     vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
     write("manifest-options", "Options that custodians check; docs/spec/manifest.md", vectors)
+
+
+def manifest_private() -> None:
+    options = JobOptions(env={"ANSATZ": "uccsd"}, version=2)
+    whole = dataclasses.replace(example_manifest(identity("alice")), options=options)
+    signed, part = conceal(whole, fixed("salt").hex())
+    data = m.payload(signed)
+    tree, inner = json.loads(data), json.loads(part)
+    vectors: list[Vector] = []
+    cases: dict[str, dict[str, object]] = {
+        "a private manifest": {},
+        "private is false": {"private": False},
+        "version 1 is written": {"version": 1},
+        "an unknown version": {"version": 3},
+        "a public entrypoint": {"entrypoint": ["python"]},
+        "public variables": {"env": {"A": "b"}},
+        "public names of secrets": {"secrets": ["TOKEN"]},
+        "public modes": {"executables": "a" * 64},
+    }
+    for name, changes in cases.items():
+        changed = jcs.dumps(tree | {"predicate": tree["predicate"] | changes})
+        vectors.append({"name": name, "operation": "parse", "payload": b64(changed), "expect": "MALFORMED"})
+    vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
+    without = jcs.dumps(tree | {"subject": tree["subject"][1:]})
+    vectors.append({"name": "no private part", "operation": "parse", "payload": b64(without), "expect": "MALFORMED"})
+
+    def reveals(name: str, expect: str, given: bytes, named: bytes = b"") -> None:
+        digest = hashlib.sha256(named or given).hexdigest()
+        naming = data.replace(hashlib.sha256(part).hexdigest().encode(), digest.encode())
+        vector = {"name": name, "operation": "reveal", "payload": b64(naming), "private": b64(given)}
+        vectors.append(vector | {"expect": expect})
+
+    reveals("its private part", "ok", part)
+    vectors[-1]["whole_sha256"] = m.subject(m.payload(whole)).hex()
+    reveals("another private part", "DIGEST", part.replace(b"uccsd", b"other"), part)
+    reveals("a part that is not canonical", "MALFORMED", part + b" ")
+    file = inner["subject"][0]
+    wrong: dict[str, dict[str, object]] = {
+        "a short salt": {"salt": "00"},
+        "an unknown member": {"egress": []},
+        "no entrypoint": {"entrypoint": []},
+        "a reserved variable": {"env": {"KEYQUORUM_OUTPUT": "/"}},
+        "a file outside the folder": {"subject": [file | {"name": "../main.py"}]},
+        "a public file once more": {"subject": [file | {"name": "data/h2.json"}]},
+    }
+    for name, changes in wrong.items():
+        reveals(name, "MALFORMED", jcs.dumps(inner | changes))
+    write("manifest-private", "Private manifests; docs/spec/manifest.md", vectors)
+
+
+def key_request_job() -> None:
+    owner, one_time = identity("alice"), recipient("one time", "MLKEM768_X25519").public
+    job = dataclasses.replace(example_manifest(owner), options=JobOptions(version=2))
+    data = m.payload(job)
+    request = k.job_request(job, m.job_id(data), one_time, NOW, "0f" * 16)
+    good = request.sign(owner)
+    cases = {
+        "a request for a job's key": (good, NOW, "ok"),
+        "none": (b"", NOW, "RECIPIENT"),
+        "signed by another": (request.sign(identity("mallory")), NOW, "SIGNATURE"),
+        "for another job": (dataclasses.replace(request, name="a" * 26).sign(owner), NOW, "WRONG_JOB"),
+        "for data": (dataclasses.replace(request, purpose="data").sign(owner), NOW, "WRONG_JOB"),
+        "for longer": (dataclasses.replace(request, not_after=NOW + 601).sign(owner), NOW, "WRONG_JOB"),
+        "too early": (good, NOW - 121, "NOT_YET_VALID"),
+        "expired": (good, NOW + 600, "EXPIRED"),
+    }
+    vectors: list[Vector] = [
+        {"name": name, "envelope": b64(envelope), "now": now, "expect": expect}
+        for name, (envelope, now, expect) in cases.items()
+    ]
+    vectors[0]["payload"] = b64(request.payload())
+    write("key-request-job", "Requests for a job's key; docs/spec/key-request.md", vectors, manifest=b64(data))
 
 
 def example_provenance() -> ProvenanceStatement:
@@ -564,4 +637,6 @@ def telemetry() -> None:
 
 
 if __name__ == "__main__":
-    make_named(manifest, manifest_blake3, manifest_options, release, key_request, telemetry)
+    make_named(
+        manifest, manifest_blake3, manifest_options, manifest_private, key_request_job, release, key_request, telemetry
+    )

@@ -1,6 +1,7 @@
 """Writes docs/spec/vectors/result.json from the files of a local cluster: genuine results, and forgeries of one.
 
-Arguments: the cluster's folder, and two files from ``keyquorum job fetch``.
+Arguments: the cluster's folder, and two files from ``keyquorum job fetch``. With manifests of version 2, it writes
+result-post-quantum.json, whose forgeries need only Ed25519 keys.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1.coordinator_pb2 import Outcome
 from scripts.vectors.vector_files import Vector, b64, flip, write
 
@@ -67,8 +69,25 @@ def main(cluster: Path, first: Path, second: Path) -> None:
         vector("one bit of the result", "DIGEST", (log, flip(result, 40))),
         vector("no result", "DIGEST", (log, b"")),
     ]
+    name = "result"
+    if peek_manifest(own.job.manifest).options.version == 2:
+        name = "result-post-quantum"
+        pairs = zip(receipts, other.receipts, strict=False)
+        wrong = {
+            "one bit of each ML-DSA signature": [flip(each.identity_signature, 100) for each in receipts],
+            "one bit of each Ed25519 signature": [flip(each.identity_signature, 1) for each in receipts],
+            "only the Ed25519 halves": [each.identity_signature[:64] for each in receipts],
+            "the ML-DSA halves of another job": [
+                a.identity_signature[:64] + b.identity_signature[64:] for a, b in pairs
+            ],
+            "no signatures of identities": [b""] * len(receipts),
+        }
+        vectors = vectors[:1]
+        for title, signatures in wrong.items():
+            made = [changed(each, identity_signature=s) for each, s in zip(receipts, signatures, strict=False)]
+            vectors.append(vector(title, "SIGNATURE" if signatures[0] else "SIGNATURE_MISSING", receipts=made))
     files = {name: b64((cluster / f"{name}.json").read_bytes()) for name in ("roster", "operators")}
-    write("result", "Whole results with their proofs; docs/spec/result.md", vectors, now=int(time.time()), **files)
+    write(name, "Whole results with their proofs; docs/spec/result.md", vectors, now=int(time.time()), **files)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A cluster of release 0.2 follows docs/guides/operator/upgrading.md while a service and a granted job run.
+"""A cluster of release 0.2 or 0.3 follows docs/guides/operator/upgrading.md while a service and a granted job run.
 
 The suite goes through one order of upgrades; ``make soak`` through others.
 """
@@ -31,7 +31,7 @@ CUSTODIANS, WORKER = ("ch-1", "de-1", "is-1"), "gpu-1"
 
 
 class Scene:
-    """What :func:`two_owners.share` made with release 0.2. Its client keeps the first profiles, in ``old-*.toml``."""
+    """What :func:`two_owners.share` made with an earlier release, whose client keeps the profiles ``old-*.toml``."""
 
     def __init__(self, mixed: MixedCluster) -> None:
         self.mixed, self.layout, self.files = mixed, mixed.cluster.layout, mixed.folder / "shared"
@@ -188,7 +188,7 @@ def test_grants_services_and_revocations_outlast_the_upgrade_and_a_custodian(
 
         with scene.agent("kept") as agent:
             agent.ready()
-            scene.change_roster("--oldest-release", "0.3")
+            scene.change_roster("--oldest-release", "0.4")
             scene.renewed(agent)
             revoked = [revocation_lists.revoked("hospital", scene.ids["revoked"]), revocation_lists.COVERED]
             eventually(scene.serves, "every custodian signs that it serves", 120)
@@ -228,3 +228,35 @@ def test_grants_services_and_revocations_outlast_the_upgrade_and_a_custodian(
             assert {*listed["replaces"]} >= {scene.ids["granted"], scene.ids["late"]}
             scene.run("listed")
             scene.renewed(agent, job=False)
+
+
+@pytest.mark.timeout(1800)
+def test_a_job_a_grant_and_a_service_outlast_the_upgrade_of_release_3(tmp_path: Path) -> None:
+    with mixed_cluster(tmp_path, releases.THIRD, with_key=False) as mixed:
+        scene = Scene(mixed)
+        stored = scene.submit("granted", "--wait", "--out", scene.files / "before", old=True)
+        scene.grant("long", "import time; time.sleep(1700)", old=True)
+        long = scene.submit("long", old=True)
+        with scene.agent("kept", old=True) as agent:
+            for name in ("ch-1", "coordinator", "de-1", "is-1"):
+                mixed.upgrade(name)
+                scene.renewed(agent)
+        mixed.upgrade(WORKER)
+
+        with scene.agent("kept") as agent, mixed.connect() as client:
+            agent.ready()
+            assert "--oldest-release 0.4" in client.status().not_promised[-1]
+            scene.change_roster("--oldest-release", "0.4")
+            scene.renewed(agent)
+            eventually(scene.serves, "every custodian signs that it serves", 120)
+
+        with mixed.connect() as client:
+            assert (client.status().not_promised, client.job(long).state) == ((), "running")
+            client.cancel(long)
+            with client.result(stored) as result:  # its receipts have only Ed25519
+                assert result.files["mean"] == b"40.0"
+            scene.grant("after")
+            scene.run("after")
+            mixed.run_job()
+            private, granted = (each.signed.options for each in client.jobs(limit=2))
+        assert (private.private, granted.private, private.version, granted.version) == (True, False, 2, 2)

@@ -15,18 +15,23 @@ from keyquorum_protos.v1.coordinator_pb2 import Outcome
 from scripts.vectors.owners.make_result_vectors import sections
 from tests.support.samples.signed_vectors import load
 
-DOCUMENT = load("result")
-ROSTER = peek_roster(base64.b64decode(DOCUMENT["roster"]))
+DOCUMENTS = {name: load(name) for name in ("result", "result-post-quantum")}
+CASES = [
+    pytest.param(document, vector, id=f"{name}: {vector['name']}")
+    for name, document in DOCUMENTS.items()
+    for vector in document["vectors"]
+]
 
 
-@pytest.mark.parametrize("vector", DOCUMENT["vectors"], ids=lambda vector: vector["name"])
-def test_a_result(vector):
+@pytest.mark.parametrize(("document", "vector"), CASES)
+def test_a_result(document, vector):
+    roster = peek_roster(base64.b64decode(document["roster"]))
     proofs, log, result = sections(vector["payload"])
     outcome = outcome_from_wire(Outcome.FromString(proofs))
-    owner, made_for = peek_manifest(outcome.manifest).owner_identity, MadeFor(ROSTER.quorum_of(), ROSTER)
+    owner, made_for = peek_manifest(outcome.manifest).owner_identity, MadeFor(roster.quorum_of(), roster)
     try:
         found = verify_outcome(
-            outcome, job=vector["job_id"], owner=owner, roster=ROSTER, made_for=made_for, now=DOCUMENT["now"]
+            outcome, job=vector["job_id"], owner=owner, roster=roster, made_for=made_for, now=document["now"]
         )
     except KeyquorumError as error:
         reason = error.reason

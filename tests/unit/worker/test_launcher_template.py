@@ -107,7 +107,7 @@ LATE = ("python", "late.py")
 @pytest.fixture
 def begun(template, monkeypatch):
     waiting_copy(template, monkeypatch)
-    made = HeadStart.begin(choose_base(None), LATE, RESOURCES, Setup(variables={"WHEN": "early"}))
+    made = HeadStart.begin(choose_base(None), RESOURCES, Setup())
     yield made
     made.close()
     assert not made.folder.path.exists()
@@ -145,4 +145,4 @@ def test_a_jail_whose_job_gets_no_key_leaves_nothing(begun):
 
 
 def test_without_a_waiting_copy_there_is_no_head_start(template):
-    assert HeadStart.begin(choose_base(None), LATE, RESOURCES, Setup()) is None
+    assert HeadStart.begin(choose_base(None), RESOURCES, Setup()) is None

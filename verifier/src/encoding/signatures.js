@@ -26,6 +26,10 @@ export function ed25519Verifies(key, message, signature) {
   return verify(null, message, createPublicKey({ key: jwk, format: "jwk" }), signature);
 }
 
+export function mlDsaVerifies(key, message, signature) {
+  return signature.length === 3309 && ml_dsa65.verify(signature, message, key, { context: CONTEXT });
+}
+
 /** Reads a public identity from its base64. */
 export function parseIdentity(text) {
   const bytes = fromBase64(text);
@@ -63,9 +67,7 @@ export function signers(envelope, known, threshold) {
     need(signer, "SIGNATURE", "an Ed25519 signature is of none of the expected signers");
     const [name, identity] = signer;
     // The same signer's other half, so that breaking one algorithm is not enough.
-    need(signatures[i + 1].length === 3309, "SIGNATURE", `the ML-DSA-65 signature of ${name} has the wrong length`);
-    const verifies = ml_dsa65.verify(signatures[i + 1], message, identity.mlDsa, { context: CONTEXT });
-    need(verifies, "SIGNATURE", `the ML-DSA-65 signature of ${name} is wrong`);
+    need(mlDsaVerifies(identity.mlDsa, message, signatures[i + 1]), "SIGNATURE", `the ML-DSA-65 signature of ${name} is wrong`);
     // One signer must not count as two.
     need(!names.includes(name), "SIGNATURE_EXTRA", `${name} has signed twice`);
     names.push(name);

@@ -54,6 +54,8 @@ const OPTIONS = {
   nodes: is.integer(2, 64),
   apart: is.object({}, { inputs: is.orEmpty(is.jobId), software: is.orEmpty(is.jobId) }),
   stream: is.oneOf(true),
+  private: is.oneOf(true),
+  version: is.oneOf(2),
   executables: is.digest,
   sealed_key: is.base64(1, 256 * KiB),
   pins: (value) => is.isObject(value) && is.list(pin, 1, 1024)(Object.values(value)),
@@ -80,6 +82,12 @@ export function parseManifest(payload) {
   const inFile = (name) => [...name.matchAll(/\//g)].some((slash) => names.has(name.slice(0, slash.index)));
   need(![...names].some(inFile), "MALFORMED", "a name is both a file and a folder");
   need(predicate.apart || subject.every((each) => each.digest.sha256), "MALFORMED", "BLAKE3 needs the option apart");
+  if (predicate.private) {
+    const shown = predicate.env ?? predicate.secrets ?? predicate.executables;
+    const hasPart = subject.some((each) => each.name === ".keyquorum-manifest" && each.digest.sha256);
+    need(!shown && predicate.entrypoint.join("\n") === "(private)", "MALFORMED", "a private manifest shows too much");
+    need(hasPart, "MALFORMED", "a private manifest names no private part");
+  }
   const dataSets = Object.values(predicate.data ?? {});
   need((predicate.no_review ?? []).every((each) => dataSets.includes(each)), "MALFORMED", "no_review has other data");
   need(predicate.provenance.every((each) => names.has(each.subject)), "MALFORMED", "a prepared file is no subject");

@@ -2,7 +2,9 @@
 import { fromHex, transcript, u64 } from "../encoding/bytes.js";
 import { canonicalJson } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
-import { checkEd25519Key, ed25519Verifies, KiB, parseEnvelope, payloadType, signedBy } from "../encoding/signatures.js";
+import {
+  checkEd25519Key, ed25519Verifies, KiB, mlDsaVerifies, parseEnvelope, payloadType, signedBy,
+} from "../encoding/signatures.js";
 import { need } from "../refusal.js";
 
 export function parseWindow(payload) {
@@ -31,10 +33,23 @@ export function verifyReceipt(receipt, window, { subject, leafHash, keyId, epoch
   need(receipt.window === window.window, "STALE", "a receipt is of another window");
   need(receipt.keyId === keyId, "UNKNOWN_KEY", "a receipt is for another key");
   need(receipt.epoch === epoch, "EPOCH", "a receipt is for another epoch");
-  const message = transcript(
-    "keyquorum/v1/answer",
-    fromHex(subject), fromHex(leafHash), window.custodian, keyId, u64(epoch), u64(window.window), receipt.sealedSha256,
-  );
+  const message = answerMessage(receipt, subject, leafHash);
   const verifies = ed25519Verifies(fromHex(window.answer_key), message, receipt.signature);
   need(verifies, "SIGNATURE", `the receipt of ${window.custodian} is not for this release`);
+}
+
+/** An answer key is Ed25519, so only this signature withstands a quantum computer. */
+export function verifyIdentitySignature(receipt, identity, { subject, leafHash }) {
+  const pair = Buffer.from(receipt.identitySignature ?? []);
+  need(pair.length > 0, "SIGNATURE_MISSING", `the receipt of ${receipt.custodian} has no post-quantum signature`);
+  const message = transcript("keyquorum/v1/receipt", answerMessage(receipt, subject, leafHash));
+  const verifies = ed25519Verifies(identity.ed25519, message, pair.subarray(0, 64))
+    && mlDsaVerifies(identity.mlDsa, message, pair.subarray(64));
+  need(verifies, "SIGNATURE", `the identity of ${receipt.custodian} has not signed this receipt`);
+}
+
+function answerMessage({ custodian, keyId, epoch, window, sealedSha256 }, subject, leafHash) {
+  return transcript(
+    "keyquorum/v1/answer", fromHex(subject), fromHex(leafHash), custodian, keyId, u64(epoch), u64(window), sealedSha256,
+  );
 }

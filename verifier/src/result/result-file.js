@@ -10,7 +10,7 @@ const Outcome = protobuf.parse(`
   message Job { bytes manifest = 10; bytes opening = 11; }
   message Receipt {
     string custodian = 1; string key_id = 2; uint64 epoch = 3; uint64 window = 4; bytes sealed_sha256 = 5;
-    bytes signature = 6; bytes window_statement = 7;
+    bytes signature = 6; bytes window_statement = 7; bytes identity_signature = 8;
   }
   message Outcome {
     Job job = 1; bytes leaf = 2; bytes evidence = 3; repeated Receipt receipts = 4; bytes statement = 5;

@@ -6,7 +6,7 @@ import { leafHash } from "../ledger/tree.js";
 import { need, Refusal } from "../refusal.js";
 import { parseEvidence } from "./evidence.js";
 import { checkWindow, openManifest, openOpening, openStatement } from "./manifest.js";
-import { openWindow, verifyReceipt } from "./receipts.js";
+import { openWindow, verifyIdentitySignature, verifyReceipt } from "./receipts.js";
 
 /** Verifies what `readResultFile` returned. `jobId` must come from the job's owner or the ledger, not from the file. */
 export function verifyResult({ outcome, artifacts }, jobId, roster, times) {
@@ -45,6 +45,7 @@ export function verifyResult({ outcome, artifacts }, jobId, roster, times) {
     exitCode: statement.exit_code,
     artifacts: statement.artifacts,
     development: releases.some(({ leaf }) => leaf.development),
+    postQuantum: manifest.predicate.version === 2,
     releases: releases.map(({ summary }) => summary),
   };
 }
@@ -78,6 +79,8 @@ function verifyRelease({ leaf: leafBytes, evidence: evidenceBytes, receipts, pro
     try {
       need(roster.custodians.has(custodian), "UNKNOWN_CUSTODIAN", "a receipt is of no custodian of the roster");
       verifyReceipt(receipt, openWindow(receipt.windowStatement, roster.custodians.get(custodian), place), expected);
+      // The signed manifest selects the form. A forger could leave the signature out.
+      if (predicate.version === 2) verifyIdentitySignature(receipt, roster.custodians.get(custodian), expected);
       custodians.add(custodian);
     } catch (error) {
       // One lying custodian must not be able to spoil every result.

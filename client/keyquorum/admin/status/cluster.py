@@ -50,6 +50,7 @@ _NOT_PROMISED = (
     "The health of custodians and keys is only the coordinator's word.",
 )
 _RAISE = "When every node runs release 0.4, operators run: keyquorum roster change --oldest-release 0.4"
+_BEFORE_0_4 = "Others read each job's command, variables and file names, and a job's key outlasts its epoch."
 _IMPORT = (
     "The ledger lacks the epochs from before the upgrade, so the coordinator could hide one after custodians join. This"
     " ends when every custodian runs with this roster, and the coordinator enters their lists."
@@ -108,6 +109,8 @@ class ClusterStatus:
     """Whether the ledger still has to import the epochs from before the upgrade."""
     coordinator_backup_at: int | None = None
     """When the coordinator's last backup was made, as it reports. 0 for never, and None for an earlier release."""
+    permits_0_3: bool = False
+    """Whether the roster's oldest release is 0.3."""
 
     @property
     def headline(self) -> str:
@@ -133,8 +136,9 @@ class ClusterStatus:
     def not_promised(self) -> tuple[str, ...]:
         """The promises that do not hold yet in an upgraded cluster, with the commands that end this."""
         if not self.verified:
-            return (*_NOT_PROMISED, _RAISE)
-        return (*[_IMPORT] * self.import_due, *(_ROTATE.format(key_id=each) for each in self.older_keys))
+            return (*_NOT_PROMISED, _BEFORE_0_4, _RAISE)
+        rotations = (_ROTATE.format(key_id=each) for each in self.older_keys)
+        return (*[_IMPORT] * self.import_due, *rotations, *[_BEFORE_0_4, _RAISE] * self.permits_0_3)
 
     @property
     def healthy(self) -> bool:
@@ -295,6 +299,7 @@ async def cluster_status(
         verified=stated is not None,
         older_keys=older,
         import_due=due,
+        permits_0_3=profile.roster.oldest_release == "0.3",
         roster=roster,
         custodians=custodians,
         keys=keys,

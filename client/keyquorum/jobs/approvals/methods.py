@@ -70,7 +70,7 @@ class ApprovalMethods:
             raise wrong("the request", "a job, or else a key and a classification", (job, key, classification))
         now, document, end = int(self._session.clock()), b"", 0
         if job is not None:
-            manifest = (await self._jobs.job(job_id_of(job))).manifest
+            manifest = (await self._jobs.job(job_id_of(job))).signed
             document, end = payload(manifest), manifest.not_after
         end = (end or now + 3600) if until is None else unix_time(until, "until", now)
         if end <= now:
@@ -173,9 +173,7 @@ class ApprovalMethods:
         Ends when everyone has approved. Raises ``APPROVAL`` if time runs out, or the others have refused."""
         if not self._session.reason:
             return
-        document = (
-            peek_request(key_request).payload if key_request else payload((await self._jobs.job(job_id)).manifest)
-        )
+        document = peek_request(key_request).payload if key_request else payload((await self._jobs.job(job_id)).signed)
         end = parse_request(document).not_after
         opened = await self._ask(people, self._session.reason, end, document)
         fingerprints, seen = await self._fingerprints(people), opened.record("", {})

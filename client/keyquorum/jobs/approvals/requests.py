@@ -143,6 +143,8 @@ def _job_lines(job: manifests.Manifest, where: str) -> tuple[str, ...]:
     lines += [f"  prepared, as the asker says: {write_members(each)!r}" for each in job.provenance]
     lines += [f"  {name}: {value!r}" for name, value in write_given(job.options).items() if name not in _IN_WORDS]
     lines.append(f"  command: {shlex.join(job.entrypoint)!r}")
+    if job.options.private:
+        lines.append("  WARNING: the manifest is private. You cannot see which command and files you approve.")
     lines.append(f"  {where}")
     lines.append(f"  resources: {write_members(job.resources)!r}")
     lines.append(f"  purposes: {', '.join(job.purposes) or 'none'}")

@@ -12,7 +12,7 @@ import math
 import re
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from keyquorum.cluster.arguments import wrong
@@ -40,8 +40,31 @@ class Regions:
 
     def __init__(self) -> None:
         self._known: list[str] = []
-        self._confirmed: set[tuple[str, str]] = set()
         self._asked = -math.inf
+        self._hints: Sequence[pb.CustodianHealth] = ()
+        self._stated: HeldEpochs | None = None
+
+    async def hints(self, connection: Connection) -> Sequence[pb.CustodianHealth]:
+        """What the coordinator says of each custodian. It is at most a minute old."""
+        if time.monotonic() - self._asked > _KEEP_SECONDS:
+            self._stated = None
+            try:
+                described = hint(await connection.unary(connection.cluster.Describe, pb.DescribeClusterRequest()))
+                self._known, self._hints = _agreed(described), described.custodians
+            except KeyquorumError as error:  # the job does not need this hint
+                _LOG.warning("the cluster's regions could not be read: %s", error.message)
+            self._asked = time.monotonic() if self._known else -math.inf
+        return self._hints
+
+    async def stated(self, connection: Connection, profile: Profile) -> HeldEpochs:
+        """The custodians' signed descriptions, to confirm the :meth:`hints`. Raises ``NO_QUORUM``."""
+        stated = self._stated
+        if stated is None:
+            reading = await Changes(connection, profile).status((), patient=True, outlook=False)
+            reading.statements.agreed("the regions", lambda each: each.cluster_id)
+            stated = await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})
+        self._stated = stated
+        return stated
 
     async def spell(
         self, connection: Connection, given: Iterable[str], profile: Profile | None = None
@@ -49,21 +72,12 @@ class Regions:
         """The regions for the manifest. Raises :class:`MalformedError` for a text that cannot be a region.
 
         Only programs of release 0.2 leave out ``profile``. They get the coordinator's spelling."""
-        if time.monotonic() - self._asked > _KEEP_SECONDS:
-            self._confirmed.clear()
-            try:
-                self._known = await _agreed(connection)
-            except KeyquorumError as error:  # the job does not need this hint
-                _LOG.warning("the cluster's regions could not be read: %s", error.message)
-            self._asked = time.monotonic() if self._known else -math.inf
+        await self.hints(connection)
         pairs = [self._spelled(each) for each in given]
-        doubted = {(typed, other) for typed, other in pairs if typed != other} - self._confirmed
+        doubted = {(typed, other) for typed, other in pairs if typed != other}
         if doubted and profile is not None and protocol_of(profile.roster).by_ledger:
-            reading = await Changes(connection, profile).status((), patient=True, outlook=False)
-            reading.statements.agreed("the regions", lambda each: each.cluster_id)
-            stated = await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})
+            stated = await self.stated(connection, profile)
             refused = {each for each in doubted if not stated.describe(partial(_replaces, *each))}
-            self._confirmed |= doubted - refused
             pairs = [(typed, typed if (typed, other) in refused else other) for typed, other in pairs]
         regions = tuple(dict.fromkeys(other for _, other in pairs))
         if self._known and not set(regions) & set(self._known):
@@ -88,8 +102,7 @@ def _replaces(typed: str, other: str, described: DescribeResponse) -> bool:
     return other in described.regions and typed not in described.regions and len(described.regions) < _MOST
 
 
-async def _agreed(connection: Connection) -> list[str]:
-    described = hint(await connection.unary(connection.cluster.Describe, pb.DescribeClusterRequest()))
+def _agreed(described: pb.DescribeClusterResponse) -> list[str]:
     naming: dict[str, set[str]] = defaultdict(set)
     for each in described.custodians:
         for region in filter(_REGION.fullmatch, each.regions[:_MOST]):

@@ -48,6 +48,8 @@ class JobSettings:
     """A file that may be a misnamed ``job.toml``, if that file is missing."""
     allow_review: bool = True
     """Whether the owners of its data sets may review the results."""
+    private: bool | None = None
+    """Whether the manifest must be private, or public. With None it is private wherever that works."""
 
     def overridden(
         self,
@@ -61,6 +63,7 @@ class JobSettings:
         resources: Resources | None = None,
         env: Mapping[str, str] | None = None,
         nodes: int | None = None,
+        private: bool | None = None,
     ) -> JobSettings:
         """The settings with the caller's arguments in place of the folder's. Raises :class:`MalformedError` if the
         entrypoint, the classification or the regions are still missing."""
@@ -72,6 +75,7 @@ class JobSettings:
             "evidence_types": None if evidence_types is None else tuple(evidence_types),
             "purposes": None if purposes is None else tuple(purposes),
             "resources": resources,
+            "private": private,
             "options": replace(
                 self.options,
                 env={**self.options.env, **(env or {})},
@@ -220,6 +224,7 @@ _SETTINGS: _Readers = {
     "secrets": _secrets,
     "data": _data,
     "allow_review": Fields.boolean,
+    "private": Fields.boolean,
     "packages": _packages,
     "python": _python,
     "architecture": _architecture,

@@ -2,4 +2,5 @@
 
 - ``methods``: the client's methods for grants
 - ``named_data``: finds the data sets that a job names, and describes grants
+- ``code_grants``: finds a grant that needs a public manifest
 """

@@ -7,7 +7,7 @@ import logging
 import os
 import re
 import secrets
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,7 +20,14 @@ from keyquorum.jobs.folders.code import code_of, exactly
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.foreign import read_foreign_folder
 from keyquorum.jobs.folders.settings import JobSettings
-from keyquorum.jobs.grants.named_data import GrantRecord, find_data, perhaps_foreign, resolve
+from keyquorum.jobs.grants.named_data import (
+    GrantRecord,
+    find_data,
+    grants_after,
+    perhaps_foreign,
+    resolve,
+    stored_grants,
+)
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum.legacy.receipts import revoke_grant
 from keyquorum_core.datasets.code import code_digest, is_complete
@@ -31,7 +38,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.bundle_names import check_name
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import sealing_pb2
-from keyquorum_runtime.rpc.claimed import ignored, shown
+from keyquorum_runtime.rpc.claimed import ignored
 
 __all__ = ["GrantMethods"]
 
@@ -245,25 +252,13 @@ class GrantMethods:
 
     async def grants(self) -> tuple[GrantRecord, ...]:
         """Return the grants from you and to you, the newest first, as the coordinator reports them."""
-        found, after = list[GrantRecord](), ""
-        while True:
-            page = list(await self._grants_after(after))
-            found += page
-            if not page or page[-1].id <= after:
-                return tuple(sorted(found, key=lambda each: -each.grant.issued_at))
-            after = page[-1].id
+        found = map(self._record, await stored_grants(self._session))
+        return tuple(sorted(found, key=lambda each: -each.grant.issued_at))
 
-    async def _grants_after(self, after: str) -> Iterator[GrantRecord]:
-        """One page of grants, by id. Each is parsed only when it is needed."""
-        connection, now = self._session.connection("owner"), self._session.clock()
-        page = shown(await connection.unary(connection.sealing.ListGrants, sealing_pb2.ListGrantsRequest(after=after)))
-
-        def record(stored: sealing_pb2.StoredGrant) -> GrantRecord:
-            grant = Grant.peek(stored.grant)
-            state = "revoked" if stored.revoked else "active" if now < grant.not_after else "ended"
-            return GrantRecord(grant, stored.owner, stored.name, state)
-
-        return map(record, page.grants)
+    def _record(self, stored: sealing_pb2.StoredGrant) -> GrantRecord:
+        grant = Grant.peek(stored.grant)
+        state = "revoked" if stored.revoked else "active" if self._session.clock() < grant.not_after else "ended"
+        return GrantRecord(grant, stored.owner, stored.name, state)
 
     async def grant_revoke(self, grant_id: str) -> None:
         """Revoke a grant permanently. Jobs that use it stop when their lease is not renewed.
@@ -276,7 +271,7 @@ class GrantMethods:
                 step = "Nothing was revoked. `keyquorum grant list` shows the whole id."
                 raise wrong("the grant's id", "32 hexadecimal digits in lower case", grant_id, step)
             # The revocation waits for no list from the coordinator, and its outcome is reported first.
-            known = asyncio.create_task(self._grants_after(grant_id[:-1]))
+            known = asyncio.create_task(grants_after(self._session, grant_id[:-1]))
             try:
                 with revocation_report() as report:
                     await listing.end(report, [grant_id], f"grant {grant_id}")
@@ -285,7 +280,7 @@ class GrantMethods:
                 await asyncio.gather(known, return_exceptions=True)
                 raise
             me = self._session.profile.principal("owner").name
-            if not any((each.id, each.owner) == (grant_id, me) for each in await known):
+            if not any((each.id, each.owner) == (grant_id, me) for each in map(self._record, await known)):
                 step = "See `keyquorum grant list`. If you did make it, it is revoked all the same."
                 raise StateError(Reason.NOT_FOUND, "the coordinator knows no such grant of yours", next_step=step)
             return

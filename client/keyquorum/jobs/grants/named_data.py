@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from keyquorum.cluster.heirs import require_own, require_owners_header
@@ -16,9 +16,9 @@ from keyquorum_core.encoding.members import write_members
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_protos.v1 import sealing_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.claimed import shown, to_verify
 
-__all__ = ["GrantRecord", "find_data", "perhaps_foreign", "resolve", "with_digests"]
+__all__ = ["GrantRecord", "find_data", "grants_after", "perhaps_foreign", "resolve", "stored_grants", "with_digests"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +50,25 @@ class GrantRecord:
             "review_outputs": bool(grant.review_outputs),
         }
         return {**about, **write_members(grant), **limits, "gaps": list(grant.gaps), "replaces": list(self.replaces)}
+
+
+async def grants_after(session: Session, after: str) -> Sequence[pb.StoredGrant]:
+    """One page of the caller's grants, by id, NOT VERIFIED."""
+    connection = session.connection("owner")
+    return shown(await connection.unary(connection.sealing.ListGrants, pb.ListGrantsRequest(after=after))).grants
+
+
+async def stored_grants(session: Session) -> list[pb.StoredGrant]:
+    """The grants from the caller and to it, NOT VERIFIED."""
+    found: list[pb.StoredGrant] = []
+    after = ""
+    while page := await grants_after(session, after):
+        found += page
+        last = Grant.peek(page[-1].grant).id
+        if last <= after:
+            break
+        after = last
+    return found
 
 
 async def find_data(session: Session, reference: str) -> DataSetHeader:

@@ -22,7 +22,10 @@ def outcome_from_wire(claimed: Claimed[pb.Outcome]) -> OutcomeBytes:
 
 def _release(message: pb.Outcome, job: pb.Job) -> OutcomeBytes:
     receipts = tuple(
-        (Receipt(r.custodian, r.key_id, r.epoch, r.window, r.sealed_sha256, r.signature), r.window_statement)
+        (
+            Receipt(r.custodian, r.key_id, r.epoch, r.window, r.sealed_sha256, r.signature, r.identity_signature),
+            r.window_statement,
+        )
         for r in message.receipts
     )
     return OutcomeBytes(

@@ -45,10 +45,17 @@ from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.ledger.merkle import verify_inclusion
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import Roster
-from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import check_leaf
 from keyquorum_core.release.job_binding import JobBinding
-from keyquorum_core.release.protocol import RECEIPT_SKEW, Leaf, Receipt, Window, open_window, verify_receipt
+from keyquorum_core.release.protocol import (
+    RECEIPT_SKEW,
+    Leaf,
+    Receipt,
+    Window,
+    open_window,
+    verify_identity_signature,
+    verify_receipt,
+)
 
 __all__ = [
     "OpenedJob",
@@ -149,7 +156,7 @@ def verify_outcome(
     _check_artifacts(statement)
     if is_held(statement):
         # Anyone can encrypt a held result.
-        _require_one_roster(outcome, found.binding, found.leaf, roster, made_for)
+        _require_one_roster(outcome, found.manifest, found.binding, found.leaf, roster, made_for)
         # Stolen keys of an earlier roster could otherwise replace the result of any job.
         if not found.manifest.options.data_sets:
             message = "the result is held for review, but the job has no data sets"
@@ -213,7 +220,7 @@ def verify_release(
     check_window(manifest, leaf.time)
     quorum = made_for.quorum
     proof, logged, decided = _check_ledger(outcome.leaf_proof, leaf, roster, now)
-    custodians, doubts = _check_receipts(outcome, binding, leaf, (roster, made_for.roster), quorum)
+    custodians, doubts = _check_receipts(outcome, manifest, binding, leaf, (roster, made_for.roster), made_for)
     # A leaf only announces a release. Receipts show that custodians accepted the evidence.
     if not quorum.is_qualified(custodians):
         first = next(iter(doubts.values()), None)
@@ -227,7 +234,7 @@ def verify_release(
     # Only the receipts vouch for the evidence, and for the job of a listed workload. Release 0.2 took the keys of
     # both rosters, and its results must still open.
     if made_for.roster.cluster_id or manifest.delegate is not None:
-        _require_one_roster(outcome, binding, leaf, roster, made_for)
+        _require_one_roster(outcome, manifest, binding, leaf, roster, made_for)
     # A result from a machine without protection could look as if real hardware had made it.
     _check_development(leaf, evidence)
     return VerifiedRelease(
@@ -294,7 +301,9 @@ def _check_artifacts(statement: ResultStatement) -> None:
         )
 
 
-def _require_one_roster(outcome: OutcomeBytes, job: JobBinding, leaf: Leaf, present: Roster, made_for: MadeFor) -> None:
+def _require_one_roster(
+    outcome: OutcomeBytes, manifest: Manifest, job: JobBinding, leaf: Leaf, present: Roster, made_for: MadeFor
+) -> None:
     """Check that the accepted receipts do not need keys of both rosters to be a quorum.
 
     An attacker can have one custodian's replaced keys and another's present ones, without ever having a quorum.
@@ -302,7 +311,7 @@ def _require_one_roster(outcome: OutcomeBytes, job: JobBinding, leaf: Leaf, pres
     if made_for.roster.digest == present.digest:
         return
     for roster in (present, made_for.roster):
-        custodians, _ = _check_receipts(outcome, job, leaf, (roster,), made_for.quorum)
+        custodians, _ = _check_receipts(outcome, manifest, job, leaf, (roster,), made_for)
         if made_for.quorum.is_qualified(custodians):
             return
     raise RefusedError(
@@ -315,17 +324,22 @@ def _require_one_roster(outcome: OutcomeBytes, job: JobBinding, leaf: Leaf, pres
 
 
 def _check_receipts(
-    outcome: OutcomeBytes, job: JobBinding, leaf: Leaf, rosters: Sequence[Roster], quorum: Quorum
+    outcome: OutcomeBytes, manifest: Manifest, job: JobBinding, leaf: Leaf, rosters: Sequence[Roster], made_for: MadeFor
 ) -> tuple[tuple[str, ...], dict[str, KeyquorumError]]:
     good: set[str] = set()
     doubts: dict[str, KeyquorumError] = {}
     leaf_hash = leaf.hash()
-    for receipt, statement in outcome.receipts[: 4 * len(quorum.ids)]:
+    # Signed documents select the form, and never the receipt. The epoch does so also for an invented manifest.
+    needs_identity = manifest.options.version > 1 or (made_for.is_certified and made_for.roster.is_at_least("0.4"))
+    for receipt, statement in outcome.receipts[: 4 * len(made_for.quorum.ids)]:
         name = receipt.custodian
         try:
-            window = _window(statement, name, rosters, leaf.time)
+            window, identity = _window(statement, name, rosters, leaf.time)
             # It could forge a receipt, or take one from another release.
             verify_receipt(receipt, window, job.subject, leaf_hash, key_id=job.key_id, epoch=job.epoch)
+            # A quantum computer could break the answer key at any later time.
+            if needs_identity:
+                verify_identity_signature(receipt, identity, job.subject, leaf_hash)
         except KeyquorumError as error:
             doubts.setdefault(name[:32], error)
         else:
@@ -335,14 +349,14 @@ def _check_receipts(
     return tuple(sorted(good)), doubts
 
 
-def _window(statement: bytes, name: str, rosters: Sequence[Roster], now: int) -> Window:
+def _window(statement: bytes, name: str, rosters: Sequence[Roster], now: int) -> tuple[Window, PublicIdentity]:
     """Verify a custodian's window statement with its identity in one of the rosters. If it fails with each of them, the
     first roster's error is raised."""
     first: KeyquorumError | None = None
     for roster in rosters:
         try:
             custodian = roster.custodian(name)
-            return open_window(
+            window = open_window(
                 statement,
                 custodian.identity,
                 custodian=custodian.id,
@@ -352,4 +366,6 @@ def _window(statement: bytes, name: str, rosters: Sequence[Roster], now: int) ->
             )
         except KeyquorumError as error:
             first = first or error
+        else:
+            return window, custodian.identity
     raise first or RefusedError(Reason.UNKNOWN_CUSTODIAN, "no roster names this custodian", actual=name[:32])

@@ -13,7 +13,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -35,6 +35,7 @@ from keyquorum.jobs.outcomes.results import Result, fetch_result
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome, open_job, verify_outcome
 from keyquorum.jobs.packed.committee import fetch_committee, open_committee
 from keyquorum.jobs.packed.sections import Section, framed, read_sections
+from keyquorum.jobs.privacy import with_form
 from keyquorum.jobs.submit import KeyToSeal, prepare
 from keyquorum.jobs.transfer import download, upload
 from keyquorum_core.crypto.hpke import seal, suite_of
@@ -45,6 +46,7 @@ from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest, Opening, ResultStatement
+from keyquorum_core.job.private import reveal
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.key_request import peek_request
@@ -70,6 +72,7 @@ class PackedJob:
     """A ``.kqj`` file whose signatures and bundle are verified."""
 
     manifest: Manifest
+    """With its private part, which the file shows to its carrier. Only the signed part goes to the coordinator."""
     binding: JobBinding
     manifest_envelope: bytes
     opening_envelope: bytes
@@ -86,7 +89,7 @@ class PackedJob:
         ``DELEGATION``.
         """
         bundle, *documents = read_sections(file, JOB_MAGIC, 4, "job pack")
-        envelope, opened, own_key = (each.read() for each in documents)
+        envelope, opened, last = (each.read() for each in documents)
         claimed = peek_request(envelope)
         # Anyone can call itself the owner's delegate, and only custodians could tell that it is none.
         if claimed.document.delegate is not None:
@@ -100,7 +103,9 @@ class PackedJob:
         manifest, binding, opening = open_job(envelope, opened, signer, claimed.binding().job_id)
         bundle.sha256 = bytes.fromhex(opening.bundle_sha256)
         _require_digest(bundle, bundle.sha256, "bundle")
-        return PackedJob(manifest, binding, envelope, opened, own_key, bundle)
+        if manifest.options.private:
+            return PackedJob(reveal(manifest, last), binding, envelope, opened, b"", bundle)
+        return PackedJob(manifest, binding, envelope, opened, last, bundle)
 
 
 def _require_digest(section: Section, expected: bytes, kind: str) -> None:
@@ -162,6 +167,8 @@ def pack(
     subjects = folder.subjects(progress=progress)
     if settings.options.data:  # without a network, it is not known whether a grant needs these options
         settings = exactly(folder, settings)
+    reader = "a grant may name the code" if settings.options.data and not settings.private else ""
+    settings = with_form(settings, to.roster, reader)
     prepared = prepare(
         owner,
         settings,
@@ -175,7 +182,7 @@ def pack(
         new_key=new_key,
     )
     job, key = prepared.binding, prepared.binding.key_from(new_key.root)
-    bundle = EncryptedFolder(folder, subjects, job.job_id, key.purpose_key("bundle"), progress)
+    bundle = EncryptedFolder(*prepared.bundle(folder, subjects), job.job_id, key.purpose_key("bundle"), progress)
     with closing(bundle), writing(out) as file:
         file.write(memoryview(JOB_MAGIC + u64be(bundle.size)))
         done = bundle.resume(0)
@@ -186,8 +193,8 @@ def pack(
         opening = Opening(job.job_id, key.key_check.hex(), bundle.sha256.hex(), bundle.size, confirmed=True)
         own_copy = seal(owner.recipient.public, new_key.root, _own_info(job))
         _keep_own_key(own_key or _own_key_file(job.job_id), own_copy)
-        # The last section stays empty. With the key in it, a stolen key file would open the job without a release.
-        for document in (prepared.envelope, opening.sign(owner.identity), b""):
+        # The last section has no key. With one, a stolen key file would open the job without a release.
+        for document in (prepared.envelope, opening.sign(owner.identity), prepared.private):
             file.write(memoryview(framed(document)))
     return job.job_id
 
@@ -262,7 +269,7 @@ async def fetch_packed(
 
 def _verified(message: pb.Outcome, job: JobBinding, owner: PublicIdentity, roster: Roster) -> VerifiedOutcome:
     """Without a valid proof of an earlier committee, only the keys and the rule of ``roster`` count."""
-    made_for, step = MadeFor(roster.quorum_of(), roster), _FETCH_AGAIN
+    made_for, step = MadeFor(roster.quorum_of(), roster, is_certified=False), _FETCH_AGAIN
     if message.HasField("committee"):
         try:
             made_for = open_committee(message.committee, job, roster)
@@ -292,6 +299,7 @@ async def unpack(
         except DecodeError:
             raise MalformedError(Reason.MALFORMED, f"{result} is damaged", next_step="Copy the file again.") from None
         outcome = _verified(message, packed.binding, owner.identity.public, roster)
+        outcome = replace(outcome, manifest=packed.manifest)
         if key.key_check != outcome.opening.key_check_bytes:
             raise RefusedError(Reason.UNSEAL, f"the key in {job} is not the one that its owner signed")
 

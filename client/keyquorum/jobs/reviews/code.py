@@ -82,7 +82,14 @@ def _check(terms: Terms, draft: Manifest, stored: ResultFiles) -> None:
         raise RefusedError(Reason.DIGEST, "the request's files are not those that its digest would cover")
     if executables_digest(name for name in stored if stored.executable(name)) != options.executables:
         raise RefusedError(Reason.DIGEST, "the request's file modes are not those that its digest would cover")
-    if options.secrets or options.service or options.folder_of or options.apart or options.sealed_key:
+    if (
+        options.private
+        or options.secrets
+        or options.service
+        or options.folder_of
+        or options.apart
+        or options.sealed_key
+    ):
         raise RefusedError(Reason.GRANT, "the request has secrets or other parts that cannot be reviewed")
     if GRANTED not in options.data.values():
         raise RefusedError(Reason.GRANT, "the request's job does not read the requested data set")

@@ -34,6 +34,7 @@ _AS_FOR_JOBS: Final = (
     "python",
     "architecture",
     "stream",
+    "private",
 )
 _OWN: Final = ("shared", "logs", "lease_seconds", "stop_seconds")
 

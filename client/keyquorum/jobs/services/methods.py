@@ -30,7 +30,9 @@ from keyquorum.data.store import Store
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
+from keyquorum.jobs.folders.regions import Regions
 from keyquorum.jobs.grants.named_data import resolve
+from keyquorum.jobs.privacy import choose_form
 from keyquorum.jobs.services.folder import read_service
 from keyquorum.jobs.services.listing import ServiceListing, Version
 from keyquorum.jobs.services.record import EARLIER, ServiceRecord
@@ -161,6 +163,7 @@ class ServiceMethods:
             self._session.require_same_custodians(stated_by)
         # After the sealing key, so that the last check of its roster also covers what the names mean.
         found = replace(found, settings=await resolve(self._session, found.settings))
+        found = replace(found, settings=await choose_form(self._session, found.settings, Regions()))
         end, listing = unix_time(until, "until", now), await ServiceListing.of(self._session)
         if listing is not None:
             found = _listed(found)
@@ -445,7 +448,7 @@ def _pack(folder: JobFolder, to: SealingKey, owner: LoadedKeys, now: int, until:
     key = binding.key_from(new_key.root).purpose_key("bundle")
     if PACKAGES_MOUNT in settings.options.data:  # the wheels stay subjects, but the data set carries them
         folder = replace(folder, files=tuple(file for file in folder.files if not file.name.startswith(SOFTWARE)))
-    with closing(EncryptedFolder(folder, subjects, binding.job_id, key, silent)) as encrypted:
+    with closing(EncryptedFolder(*job.bundle(folder, subjects), binding.job_id, key, silent)) as encrypted:
         if encrypted.size > MAX_BUNDLE:
             raise MalformedError(
                 Reason.TOO_LARGE,

@@ -146,10 +146,12 @@ class JobRequests:
         await enter_leaf()
         return job
 
-    async def submit_and_open(self, peer: Peer, given: Submission) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
+    async def submit_and_open(
+        self, peer: Peer, given: Submission, key_request: bytes = b""
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """:meth:`submit`, then :meth:`open`. Their two leaves share one write of the ledger."""
         job, enter_leaf = await self._store_new(peer, given)
-        async with aclosing(self._open(peer, require_owned(peer, job), enter_leaf)) as answers:
+        async with aclosing(self._open(peer, require_owned(peer, job), key_request, enter_leaf)) as answers:
             async for each in answers:
                 yield each
 
@@ -285,19 +287,21 @@ class JobRequests:
                 out[job.job_id] = "its worker, which delivers the log and the output so far"
         return out
 
-    async def open(self, peer: Peer, job_id: str) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
+    async def open(
+        self, peer: Peer, job_id: str, key_request: bytes = b""
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The job's key for its owner, as :meth:`Releases.to_owner`."""
-        async with aclosing(self._open(peer, await self.owned(peer, job_id))) as answers:
+        async with aclosing(self._open(peer, await self.owned(peer, job_id), key_request)) as answers:
             async for each in answers:
                 yield each
 
     async def _open(
-        self, peer: Peer, job: StoredJob, *before: Callable[[], Awaitable[None]]
+        self, peer: Peer, job: StoredJob, key_request: bytes, *before: Callable[[], Awaitable[None]]
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         # A delegate could cause releases that the ledger shows under the name of its team or of a colleague.
         require_own_job(peer, job)
         denied: dict[str, KeyquorumError] = {}
-        async with aclosing(self.releases.to_owner(job, *before)) as answers:
+        async with aclosing(self.releases.to_owner(job, *before, key_request=key_request)) as answers:
             async for shown, arrival in answers:
                 self.denials.hear(job, shown.leaf, arrival)
                 if job.state is JobState.SUBMITTED and arrival.answer.HasField("refusal"):

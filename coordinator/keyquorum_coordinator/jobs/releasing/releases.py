@@ -47,7 +47,7 @@ from keyquorum_core.ledger.tlog_proof import TlogProof, encode_proof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release import protocol
-from keyquorum_core.release.key_request import delegate_sha256
+from keyquorum_core.release.key_request import delegate_sha256, open_job_request
 from keyquorum_core.release.presentation import MAX_PRESENTATION
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -77,6 +77,7 @@ class ReceiptRecord:
     window: int
     sealed_sha256: bytes
     signature: bytes
+    """That of the answer key, 64 bytes. Under the oldest release 0.4, those of the identity follow it."""
     window_statement: bytes
 
 
@@ -127,18 +128,23 @@ class Releases:
         self._recording: dict[str, asyncio.Task[None]] = {}
 
     async def to_owner(
-        self, job: StoredJob, *before: Callable[[], Awaitable[None]]
+        self, job: StoredJob, *before: Callable[[], Awaitable[None]], key_request: bytes = b""
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """Yield (leaf, answer) for every custodian that answers. Raises ``NO_QUORUM`` at the end if there was no
-        quorum. ``before`` append leaves that precede the release's leaf, and share its durable write.
+        quorum. ``before`` append leaves that precede the release's leaf, and share its durable write. A manifest of
+        version 2 needs the owner's ``key_request``.
 
         Raises ``QUOTA``, and as :meth:`Sequencer.append` if the ledger does not take the leaf, before custodians are
         asked."""
         facts = facts_of(job)
-        leaf = self._leaf(job, facts.manifest_sha256, "owner", facts.owner_recipient_sha256, Leaf.NO_EVIDENCE)
+        recipient = facts.owner_recipient_sha256
+        if facts.manifest.options.version > 1:
+            one_time_key = open_job_request(key_request, facts.manifest, job.job_id, int(self._clock()))
+            recipient = hashlib.sha256(one_time_key).hexdigest()
+        leaf = self._leaf(job, facts.manifest_sha256, "owner", recipient, Leaf.NO_EVIDENCE)
         entry, shown = await self._enter_after(before, leaf)
         quorum = await self.rule(job.key_id, job.epoch)
-        request = pb.ReleaseRequest(manifest=job.manifest, leaf=leaf)
+        request = pb.ReleaseRequest(manifest=job.manifest, leaf=leaf, presentation=key_request)
         await self._show_start(job, request)
         release = await self._witnesses.release(entry, request, quorum)
         opened: asyncio.Task[None] | None = None
@@ -452,6 +458,9 @@ class _Record:
         self, job: StoredJob, leaf: bytes, leaf_index: int, evidence: bytes, quorum: Quorum, roster: Roster
     ) -> None:
         self._roster = roster
+        options = facts_of(job).manifest.options
+        # A coordinator of release 0.3 that shares the database would send a longer signature as it is.
+        self._with_identity = options.service is None and (options.version > 1 or roster.is_at_least("0.4"))
         self.quorum = quorum
         self.job = job
         self.leaf = leaf
@@ -466,7 +475,7 @@ class _Record:
         if not arrival.answer.HasField("share"):
             return False
         try:
-            self._verify(receipt := _receipt(arrival))
+            self._verify(receipt := _receipt(arrival, with_identity=self._with_identity))
         except KeyquorumError as error:
             _log.warning("release.bad_receipt", job=self.job.job_id, custodian=arrival.custodian, why=error.message)
             return False
@@ -488,20 +497,24 @@ class _Record:
             now=leaf.time,
             skew=protocol.RECEIPT_SKEW,
         )
-        receipt = protocol.Receipt(name, made.key_id, made.epoch, made.window, made.sealed_sha256, made.signature)
+        signatures = made.signature[:64], made.signature[64:]
+        receipt = protocol.Receipt(name, made.key_id, made.epoch, made.window, made.sealed_sha256, *signatures)
         subject = bytes.fromhex(leaf.manifest_sha256)
         protocol.verify_receipt(receipt, window, subject, leaf.hash(), key_id=leaf.key_id, epoch=leaf.epoch)
+        if self._with_identity:
+            protocol.verify_identity_signature(receipt, roster.custodian(name).identity, subject, leaf.hash())
 
 
-def _receipt(arrival: Arrival) -> ReceiptRecord:
+def _receipt(arrival: Arrival, *, with_identity: bool) -> ReceiptRecord:
     share = arrival.answer.share
+    further = share.identity_signature[: protocol.IDENTITY_SIGNATURE] if with_identity else b""
     return ReceiptRecord(
         custodian=arrival.custodian,
         key_id=share.key_id[:64],
         epoch=min(share.epoch, 2**53 - 1),
         window=min(share.window, 2**53 - 1),
         sealed_sha256=hashlib.sha256(share.sealed).digest(),
-        signature=share.signature[:64],
+        signature=share.signature[:64] + further,
         window_statement=arrival.window_statement,
     )
 

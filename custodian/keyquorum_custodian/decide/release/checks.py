@@ -35,7 +35,7 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.ledger import merkle
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import DataFacts
-from keyquorum_core.release.key_request import KeyRequest, peek_request
+from keyquorum_core.release.key_request import KeyRequest, open_job_request, peek_request
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide import rosters
@@ -286,10 +286,11 @@ class Checks:
     def _check_recipient(self, case: _Case) -> None:
         """The recipient may get the share.
 
-        The recipient is the owner who signed the request or, for a job, a worker. This custodian must accept the
-        worker's evidence. The evidence must have the types that the manifest requires, the worker must be in a region
-        that the manifest allows, and it must not be revoked or in quarantine. A worker that already has the key renews
-        its lease: its evidence must be new and must continue its earlier evidence.
+        The recipient is the owner who signed the request or, for a job, a worker. The owner of a manifest of version 2
+        names a one-time key in a key request. This custodian must accept a worker's evidence. The evidence must have
+        the types that the manifest requires, the worker must be in a region that the manifest allows, and it must not
+        be revoked or in quarantine. A worker that already has the key renews its lease: its evidence must be new and
+        must continue its earlier evidence.
         """
         signed = case.verified.manifest
         if case.request.evidence:
@@ -319,6 +320,9 @@ class Checks:
             appraisal.require_region(signed.regions)
             case.appraisal = appraisal
             case.recipient = appraisal.hpke_key
+            digest = hashlib.sha256(case.recipient).hexdigest()
+        elif isinstance(signed, Manifest) and signed.options.version > 1:
+            case.recipient = open_job_request(case.request.presentation, signed, case.verified.job_id, case.now)
             digest = hashlib.sha256(case.recipient).hexdigest()
         else:
             case.recipient = signed.owner_hpke

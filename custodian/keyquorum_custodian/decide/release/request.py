@@ -58,7 +58,7 @@ class Request(Protocol):
 
     @property
     def presentation(self) -> bytes:
-        """With evidence, the worker's signature that it sends this evidence itself."""
+        """The recipient's signature: a worker's that it sends this evidence itself, or an owner's key request."""
 
     @property
     def leaf(self) -> bytes:

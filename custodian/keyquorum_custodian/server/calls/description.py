@@ -17,7 +17,7 @@ from keyquorum_core.changes.epochs import CATALOGUE, ERASED
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED
-from keyquorum_core.policy.bundle import POLICY_KIND
+from keyquorum_core.policy.bundle import POLICY_KIND, policy_kind
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__
 from keyquorum_custodian.backup.records import newest_backup, record_version
@@ -136,7 +136,9 @@ def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str, backup: pb.N
     revoked, announced = node.bulletins.accepted(REVOCATIONS), node.operator_recovery.announced
     inventory = node.bulletins.last(INVENTORY)
     policy = node.bulletins.accepted(node.bulletins.kind_of(POLICY_KIND))
+    engine = node.bulletins.last(policy_kind(node.gate.checks.policy.seat))
     return pb.DescribeResponse(
+        reads_file_names=sorted(engine.reads_file_names)[:1024] if engine else (),
         regions=sorted({each.region for each in inventory.machines.values()})[:1024] if inventory else (),
         release_group=MAX_GROUP,
         custodian=node.config.id,

@@ -129,6 +129,7 @@ class Answering:
                 window=outcome.window,
                 sealed=outcome.sealed,
                 signature=outcome.signature,
+                identity_signature=outcome.identity_signature,
             ),
         )
 

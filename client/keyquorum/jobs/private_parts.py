@@ -1,0 +1,111 @@
+"""Shows owners the private parts of their manifests.
+
+A machine has a job's private part if it has submitted the job, or has opened its result. It keeps the part next to the
+job's key, encrypted under the owner's identity. The coordinator has it only under the job's key, so it ends with the
+job's epoch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import io
+import secrets
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.progress import silent
+from keyquorum.jobs.job import Job
+from keyquorum.jobs.outcomes.verify import VerifiedOutcome
+from keyquorum.jobs.transfer import download
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.encoding.names import JOB_ID
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.artifact import binding
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.private import find_private, reveal
+from keyquorum_runtime.disk.atomic import replace_file
+
+__all__ = ["PrivateParts"]
+
+_HEAD_BYTES: Final = 4 << 20  # the private part's name sorts before nearly all others
+_HEAD_SECONDS: Final = 10.0
+
+
+class PrivateParts:
+    """They are only for display. So no method raises an error: a manifest without its part stays as it was signed."""
+
+    def __init__(self, state_dir: Path) -> None:
+        self._folder = state_dir / "jobs"
+
+    def keep(self, job: str, part: bytes, identity: Identity) -> None:
+        """This blocks."""
+        nonce = secrets.token_bytes(12)
+        with suppress(OSError, KeyquorumError):
+            sealed = _cipher(identity, nonce).encrypt(nonce, part, job.encode())
+            replace_file(self._path(job), nonce + sealed, mode=0o600, durable=False)
+
+    def forget(self, job: str) -> None:
+        if JOB_ID.fullmatch(job):
+            with suppress(OSError):
+                self._path(job).unlink()
+
+    def shown(self, job: Job, identity: Identity) -> Job:
+        """The job with its whole manifest. This blocks."""
+        return replace(job, manifest=self._whole(job.id, job.signed, identity))
+
+    async def of_result(
+        self, connection: Connection, outcome: VerifiedOutcome, key: DerivedKey, identity: Identity
+    ) -> Manifest:
+        """The whole manifest. If this machine lacks the private part, it reads the beginning of the bundle."""
+        job, manifest = outcome.binding.job_id, outcome.manifest
+        if manifest.options.private:
+            manifest = await asyncio.to_thread(self._whole, job, manifest, identity)
+        if manifest.options.private:
+            with suppress(KeyquorumError, TimeoutError):
+                head = io.BytesIO(await _head_of_bundle(connection, outcome))
+                part = await asyncio.to_thread(find_private, key.purpose_key("bundle"), head, binding(job, "bundle"))
+                manifest = reveal(manifest, part)
+                await asyncio.to_thread(self.keep, job, part, identity)
+        return manifest
+
+    def _whole(self, job: str, manifest: Manifest, identity: Identity) -> Manifest:
+        if manifest.options.private:
+            with suppress(OSError, InvalidTag, ValueError, KeyquorumError):
+                data = self._path(job).read_bytes()
+                nonce, sealed = data[:12], data[12:]
+                return reveal(manifest, _cipher(identity, nonce).decrypt(nonce, sealed, job.encode()))
+        return manifest
+
+    def _path(self, job: str) -> Path:
+        return self._folder / f"{job}.private"
+
+
+def _cipher(identity: Identity, nonce: bytes) -> AESGCM:
+    return AESGCM(identity.resume_key(hashlib.sha512(b"keyquorum/v1/private-part" + nonce).digest()))
+
+
+class _Enough(Exception):  # noqa: N818 - not an error
+    pass
+
+
+async def _head_of_bundle(connection: Connection, outcome: VerifiedOutcome) -> bytes:
+    head, opening = bytearray(), outcome.opening
+
+    async def take(data: bytes) -> None:
+        head.extend(data)
+        if len(head) >= _HEAD_BYTES:
+            raise _Enough
+
+    digest = bytes.fromhex(opening.bundle_sha256)
+    with suppress(_Enough):
+        async with asyncio.timeout(_HEAD_SECONDS):
+            await download(connection, opening.job_id, "bundle", take, opening.bundle_size, digest, silent)
+    return bytes(head)

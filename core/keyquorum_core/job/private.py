@@ -1,0 +1,105 @@
+"""The private part of a manifest: what only the owner and the worker read (docs/spec/manifest.md).
+
+It is a file of the bundle, and one subject of the signed manifest. Its salt keeps that subject's digest from confirming
+a guess. :func:`reveal` is the inverse of :func:`conceal`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Annotated, ClassVar, Final
+
+from keyquorum_core.encoding.members import JsonRecord, named, records, sequence, table, text, when_read
+from keyquorum_core.encoding.streams import Source
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.artifact import DecryptingReader
+from keyquorum_core.job.attachments import MAX_SOFTWARE, PRIVATE, SECRETS, SOFTWARE
+from keyquorum_core.job.bundle import BundleLimits, read_bundle
+from keyquorum_core.job.manifest import MAX_ARGUMENTS, MAX_SUBJECTS, PRIVATE_ENTRYPOINT, Manifest, Subject
+
+__all__ = ["MAX_PRIVATE", "conceal", "find_private", "reveal"]
+
+MAX_PRIVATE: Final = 768 << 10
+_TEXT: Final = text(r"[^\x00]{0,4096}")  # the revealed manifest has the exact rules
+_LIMITS: Final = BundleLimits(max_files=MAX_SUBJECTS + 2, max_file_bytes=MAX_SOFTWARE, max_total_bytes=MAX_SOFTWARE)
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class _PrivatePart(JsonRecord):
+    NAME: ClassVar[str] = "private part of the manifest"
+    MAX_BYTES: ClassVar[int] = MAX_PRIVATE
+
+    salt: Annotated[str, text("[0-9a-f]{64}")]
+    subjects: Annotated[tuple[Subject, ...], named("subject", when_read(records(Subject, MAX_SUBJECTS)))]
+    entrypoint: Annotated[tuple[str, ...], sequence(_TEXT, MAX_ARGUMENTS, 1)]
+    env: Annotated[Mapping[str, str], table(_TEXT, _TEXT, 64)] = field(hash=False)
+    secrets: Annotated[tuple[str, ...], sequence(_TEXT, 64)]
+    executables: Annotated[str, _TEXT]
+
+
+def conceal(manifest: Manifest, salt: str = "") -> tuple[Manifest, bytes]:
+    """The manifest to sign, and its private part, which is SECRET. Raises :class:`MalformedError` (``TOO_LARGE``)."""
+    options, service = manifest.options, manifest.options.service
+    public = _public_names(manifest)
+    part = _PrivatePart(
+        salt=salt or secrets.token_hex(32),
+        subjects=tuple(each for each in manifest.subjects if each.name not in public),
+        entrypoint=manifest.entrypoint,
+        env=options.env,
+        secrets=options.secrets if service is None else service.secrets,
+        executables=options.executables,
+    ).payload()
+    if len(part) > MAX_PRIVATE:
+        raise MalformedError(
+            Reason.TOO_LARGE,
+            "the manifest is too large",
+            expected=f"at most {MAX_PRIVATE} bytes",
+            actual=len(part),
+            next_step="Pack small files into one archive file in the bundle.",
+        )
+    subjects = [each for each in manifest.subjects if each.name in public]
+    subjects.append(Subject(PRIVATE, hashlib.sha256(part).hexdigest()))
+    service = service and replace(service, secrets=())
+    options = replace(options, private=True, env={}, secrets=(), executables="", service=service)
+    return replace(manifest, subjects=tuple(subjects), entrypoint=PRIVATE_ENTRYPOINT, options=options), part
+
+
+def _public_names(manifest: Manifest) -> set[str]:
+    """Policies read which files were prepared. The scheduler reads the software, and whether there are secrets."""
+    options = manifest.options
+    names = {entry.subject for entry in manifest.provenance}
+    if options.packages or options.image:
+        names.update(each.name for each in manifest.subjects if each.name.startswith(SOFTWARE))
+    if options.secrets:
+        names.add(SECRETS)
+    return names
+
+
+def reveal(manifest: Manifest, data: bytes) -> Manifest:
+    """The whole manifest. Its payload is not the signed one, so it gives no job id.
+
+    Raises :class:`RefusedError` (``DIGEST``) unless ``data`` is the signed part, and :class:`MalformedError` for what
+    no public manifest could have either."""
+    signed = Subject(PRIVATE, hashlib.sha256(data).hexdigest())
+    if not manifest.options.private or signed not in manifest.subjects:
+        raise RefusedError(Reason.DIGEST, "the private part is not the one that the manifest names")
+    part = _PrivatePart.parse(data)
+    options = replace(manifest.options, private=False, env=part.env, executables=part.executables)
+    if options.service is None:
+        options = replace(options, secrets=part.secrets)
+    else:
+        options = replace(options, service=replace(options.service, secrets=part.secrets))
+    subjects = (*part.subjects, *(each for each in manifest.subjects if each != signed))
+    return replace(manifest, subjects=subjects, entrypoint=part.entrypoint, options=options)
+
+
+def find_private(key: bytes, ciphertext: Source, bound: bytes) -> bytes:
+    """Decrypts a bundle as far as its private part, and returns that. Raises ``ARTIFACT`` and ``BUNDLE``."""
+    with DecryptingReader(key, ciphertext, bound) as reader:
+        for file in read_bundle(reader, _LIMITS):
+            if file.name == PRIVATE and file.size <= MAX_PRIVATE:
+                return file.reader.readall()
+    raise RefusedError(Reason.BUNDLE, "the bundle lacks the private part of its manifest")
