@@ -198,9 +198,8 @@ class CanaryFaults:
                 actual=log.origin,
             )
         cosigner = Cosigner.generate(f"drill/{self._me}")
-        return Witness(
-            LogTrust(log, {}, self._quorum), cosigner, ScratchLedgerStore(), self._clock, max_age=MAX_SECONDS
-        )
+        trust = LogTrust(log, {}, self._quorum)
+        return Witness(trust, cosigner, ScratchLedgerStore(), self._clock, max_age=MAX_SECONDS, vouchers=None)
 
     # -- losing seeds --------------------------------------------------------------------------------------------------
 

@@ -148,12 +148,6 @@ class ScratchLedgerStore(LedgerStore):
     def accept(self, log: str, checkpoint: StoredCheckpoint, now: int) -> None:
         self._newest = checkpoint
 
-    def vouchers(self, log: str) -> dict[str, int]:
-        return {}
-
-    def keep_vouchers(self, log: str, until: Mapping[str, int]) -> None:
-        """Does nothing: releases never depend on a drill's log."""
-
     def alarms(self) -> tuple[Alarm, ...]:
         return tuple(self._raised)
 

@@ -111,6 +111,7 @@ class Witness:
     - ``clock``: returns unix seconds.
     - ``max_age``: seconds for which a quorum's cosignatures vouch for the log.
     - ``max_decision_age``: the same for a deciding set (:mod:`keyquorum_custodian.ledger.vouchers`).
+    - ``vouchers``: their class. None for a drill's own log, on which no release depends.
     - ``on_alarm``: called with each new alarm after it is on the disk.
     - ``may_cosign``: raises an error while this custodian must not cosign. Checkpoints are still accepted then.
 
@@ -126,7 +127,7 @@ class Witness:
         *,
         max_age: int,
         max_decision_age: int = DECISION_AGE,
-        vouchers: type[Vouchers] = Vouchers,
+        vouchers: type[Vouchers] | None = Vouchers,
         on_alarm: Callable[[Alarm], None] = lambda alarm: None,
         may_cosign: Callable[[], None] = lambda: None,
     ) -> None:
@@ -154,8 +155,8 @@ class Witness:
         """Functions to call for each tree that a quorum cosigned, with its size and the time of the cosignatures in
         unix seconds."""
 
-    def _open_vouchers(self, kind: type[Vouchers], max_age: int) -> Vouchers | None:
-        if self._trust is None:
+    def _open_vouchers(self, kind: type[Vouchers] | None, max_age: int) -> Vouchers | None:
+        if self._trust is None or kind is None:
             return None
         keys = self._cosigner.keys
         me = next((name for name, theirs in self._trust.witnesses.items() if tuple(theirs) == keys), "")
