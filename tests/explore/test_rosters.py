@@ -43,6 +43,7 @@ TELLING = [
     FIVE.then("replace a, add"),
     THREE.then("add, replace a, add"),
     WITNESSED.then("replace a, remove a', return a"),
+    WITNESSED.then("continue, replace a, restore a'"),
 ]
 """Chains in which a check is needed. A new check gets its chain here."""
 

@@ -33,6 +33,9 @@ from keyquorum_custodian.trust.approvals import Approvals
 
 __all__ = ["Decisions"]
 
+_Holder = tuple[str, PublicIdentity]
+"""A custodian's id, and one of the identities that have had it."""
+
 
 class Decisions:
     """``roster`` is the installed one, and ``me`` this custodian's id. Used from one thread. Raises ``STORAGE``."""
@@ -224,11 +227,11 @@ class Decisions:
         is_whole: bool = True,
     ) -> bool:
         """Whether nobody can go on under any of these rosters, without a later roster's ``leaf``."""
-        cosigned, needed, left, must_ask = _beyond(leaf, sizes), set[str](), set[str](), False
+        cosigned, needed, left, must_ask = _beyond(leaf, sizes), set[str](), set[_Holder](), False
         for before in earlier:
             remaining = self._remaining(before)
             staying = remaining & before.custodians
-            left |= before.custodians - staying
+            left |= {(name, before.roster.custodian(name).identity) for name in before.custodians - staying}
             # Witnesses cosign both logs, so they cannot decide a continuation.
             same_log = before.roster.log_key == self._roster.log_key and before is not self._in_earlier_log
             if same_log and before.trust.decides(cosigned & remaining):
@@ -335,10 +338,11 @@ class Decisions:
         is_restore = self._restore_state.mark is not None and before.custodians - staying == {self._me}
         return not is_restore and not before.know_decisions(staying)
 
-    def _approved(self, names: Collection[str], *, is_whole: bool) -> bool:
+    def _approved(self, holders: Collection[_Holder], *, is_whole: bool) -> bool:
         """One approval covers all rosters, all custodians that have left them, and the seeds for their successors."""
-        if is_whole and self._is_approved_with_restore(names):
+        if is_whole and self._is_approved_with_restore(holders):
             return True
+        names = {name for name, _ in holders}
         left, lines = ", ".join(sorted(names)), list[str]()
         if left:
             lines += (
@@ -354,11 +358,12 @@ class Decisions:
             )
         return self._requests.approved((self._digest, *lines), lines)
 
-    def _is_approved_with_restore(self, names: Collection[str]) -> bool:
+    def _is_approved_with_restore(self, holders: Collection[_Holder]) -> bool:
         """Whether the admin has confirmed these departures when it let this custodian return."""
         if self._restore_state.mark is None or self._restore_state.restored:
             return False
-        return set(names) == {self._me} or self._approvals.has_approved(have_stopped(self._roster))
+        # Its admin knows of one predecessor. An earlier holder of the same id could still run.
+        return [name for name, _ in holders] == [self._me] or self._approvals.has_approved(have_stopped(self._roster))
 
     def _remaining(self, voters: Voters) -> set[str]:
         """Those of these voters whose cosignatures this custodian can verify with the installed roster."""
