@@ -228,7 +228,18 @@ class AgentSession:
     async def _first(self) -> None:
         if self._leasing.sources.development:
             self._log.warning("DEVELOPMENT EVIDENCE: this agent's evidence does not prove anything about its hardware")
-        await self._begin(await self._leasing.fetch(self._settings.service))
+        await self._begin_newest(await self._leasing.fetch(self._settings.service))
+
+    async def _begin_newest(self, bundle: bytes, earlier: str = "") -> None:
+        """Start the version that was fetched, or its successor if an update has ended it before its first lease."""
+        lease = self._lease
+        try:
+            await self._begin(bundle, earlier)
+        except KeyquorumError as error:
+            is_refused = error.reason is Reason.REVOKED and self._lease is lease
+            if not is_refused or (newer := await self._newer_version()) is None:
+                raise
+            await self._begin(newer, earlier)
 
     async def _begin(self, bundle: bytes, earlier: str = "") -> None:
         """Start the version that was fetched. ``earlier`` is the id of the one that runs until this one is ready."""
@@ -301,18 +312,20 @@ class AgentSession:
         refused, earlier = why.details.get("refused_with"), self._leasing.binding.job_id
         if not refused:  # the keeper's deadline has come, too
             return
-        if refused == Reason.REVOKED and (bundle := await self._newer_version()) is not None:
-            await self._begin(bundle, earlier)
-            return
+        if refused == Reason.REVOKED and self._started:
+            self._started = False
+            self._earlier_until = self._until
+            if (bundle := await self._newer_version()) is not None:
+                await self._begin_newest(bundle, earlier)
+                return
         message = f"the service's lease was not renewed: {why.message[why.message.index(refused) :]}"
         raise RefusedError(Reason.LEASE, message, expected=why.expected, actual=why.actual, next_step=why.next_step)
 
     async def _newer_version(self) -> bytes | None:
         """The bundle of the service that has this one's name now. It needs a lease of its own, as after a restart."""
         wanted, earlier = self._settings.service, self._leasing.binding.job_id
-        if wanted == earlier or not self._started:
+        if wanted == earlier:
             return None
-        self._started, self._earlier_until = False, self._until
         with suppress(KeyquorumError, TimeoutError):
             async with asyncio.timeout(_FETCH_SECONDS):
                 bundle = await self._leasing.fetch(wanted)

@@ -1,6 +1,7 @@
 """The agent's settings, its HTTP interface, and its place in pods."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import kubernetes_validate
 import pytest
@@ -9,11 +10,12 @@ import yaml
 from keyquorum.jobs.services.folder import read_service
 from keyquorum_admission.review import Seat
 from keyquorum_core.attestation.registers import measurements
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.service import Service
 from keyquorum_gpu_worker.agent.folder import Folder
 from keyquorum_gpu_worker.agent.http_interface import SecretServer
-from keyquorum_gpu_worker.agent.settings import parse_settings
+from keyquorum_gpu_worker.agent.session import AgentSession
+from keyquorum_gpu_worker.agent.settings import Settings, parse_settings
 from tests.support.agents import describe
 from tests.support.samples.admission import APP_IMAGE, ask, completed, review, rules
 from tests.support.software import write
@@ -155,3 +157,47 @@ def test_a_pod_cannot_change_its_agent(change, rule):
     made = completed({"apiVersion": "v1", "kind": "Pod", **EXAMPLE["spec"]["template"]})
     change(made["spec"])
     assert rules(ask(Seat.VALIDATE, review(made))) == {rule}
+
+
+class Versions:
+    """Each fetch gets the next version. Its lease ends with that version's error."""
+
+    sources = SimpleNamespace(development=False)
+    manifest = SimpleNamespace(
+        service=SimpleNamespace(name="model", shared=True), options=SimpleNamespace(private=True, packages=None)
+    )
+
+    def __init__(self, ids, errors):
+        self._ids = iter(ids)
+        self._errors = errors
+        self.asked = []
+
+    async def fetch(self, wanted):
+        self.binding = SimpleNamespace(job_id=next(self._ids))
+        return b"bundle"
+
+    async def lease(self):
+        self.asked.append(self.binding.job_id)
+        raise RefusedError(self._errors[self.binding.job_id], "no lease")
+
+
+@pytest.mark.parametrize(
+    ("wanted", "fetched", "refusal", "asked"),
+    [
+        ("alice/model", ["old", "new"], Reason.REVOKED, ["old", "new"]),
+        ("alice/model", ["old", "old"], Reason.REVOKED, ["old"]),
+        ("alice/model", ["old", "new"], Reason.POLICY, ["old"]),
+        ("old", ["old", "new"], Reason.REVOKED, ["old"]),
+    ],
+    ids=["updated", "revoked", "refused", "by its id"],
+)
+async def test_an_agent_that_starts_during_an_update_asks_for_the_new_version(
+    tmp_path, wanted, fetched, refusal, asked
+):
+    session = AgentSession(Settings(service=wanted), SimpleNamespace(files=tmp_path), None)
+    errors = {"old": refusal, "new": Reason.QUOTA}
+    session._leasing = Versions(fetched, errors)
+    with pytest.raises(RefusedError) as raised:
+        await session._first()
+    assert session._leasing.asked == asked
+    assert raised.value.reason is errors[asked[-1]]
