@@ -6,16 +6,16 @@ import asyncio
 import secrets
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
-from itertools import pairwise
+from itertools import islice, pairwise
 
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.destroy import mark_destroyed
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.kept_headers import may_be_erased
@@ -39,6 +39,7 @@ __all__ = ["Learning"]
 
 _SEARCH_PAUSE = 60.0  # seconds between searches for lost epochs
 _DOUBTED_SECONDS = 10.0  # of each round, for the epochs that no quorum lists
+_RETIRED_IN_A_ROUND = 64  # certificates to verify. There can be thousands, and rotations wait for the round
 _Where = tuple[str, int]
 
 _log = logger()
@@ -87,24 +88,33 @@ class Learning:
             *(self._attempt(("learn from", name), partial(self._learn_from, name, doubted[name])) for name in doubted)
         )
         await self._search(known)
-        for where in sorted({(each.key_id, each.epoch) for each in epochs if each.state == "active"} - self._intact):
-            await self._attempt(("mend", *where), partial(self._mend, *where))
+        for where, digest in self._unverified(epochs, "active"):
+            await self._attempt(("mend", *where), partial(self._mend, *where, digest))
+        for where, digest in islice(self._unverified(epochs, "retired"), _RETIRED_IN_A_ROUND):
+            await self._attempt(("mend", *where), partial(self._mend, *where, digest))
 
-    async def _mend(self, key_id: str, number: int) -> None:
-        """Replace the stored certificate unless it is valid, and the one that a quorum holds. Clients refuse a list of
-        keys that has one false epoch."""
-        where = key_id, number
+    def _unverified(self, epochs: Sequence[KeyEpoch], state: str) -> Iterator[tuple[_Where, str]]:
+        """The epochs in this state that are not verified yet, each with the digest that a quorum holds."""
+        for each in epochs:
+            where = each.key_id, each.epoch
+            if each.state == state and where not in self._intact and (digest := self._held_digest(where)):
+                yield where, digest
+
+    def _held_digest(self, where: _Where) -> str:
+        """The digest of the certificate that a quorum holds. Empty if there is none."""
         holders: dict[str, list[str]] = defaultdict(list)
         for link in self._fanout.links.values():
             if link.connected and not link.restored and where in link.digests:
                 holders[link.digests[where]].append(link.id)
-        held = next((digest for digest, names in holders.items() if self._fanout.quorum.is_qualified(names)), "")
-        if not held:
-            return
+        return next((digest for digest, names in holders.items() if self._fanout.quorum.is_qualified(names)), "")
+
+    async def _mend(self, key_id: str, number: int, held: str) -> None:
+        """Replace the stored certificate unless it is valid, and has the digest ``held``. Clients refuse a list of
+        keys that has one false epoch."""
         stored = await self._ceremonies.certificate(key_id, number)
         if not await asyncio.to_thread(_is_intact, stored, held, await self._rosters()):
             await self._learn_one(key_id, number)
-        self._intact.add(where)
+        self._intact.add((key_id, number))
 
     async def _learn_rosters(self) -> None:
         """Store the ledger's rosters that this database has missed. No epoch from before a gap could be verified."""

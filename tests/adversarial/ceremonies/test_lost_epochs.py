@@ -125,3 +125,18 @@ async def test_a_damaged_certificate_is_replaced_by_that_of_the_custodians(upgra
             await client.keys()
         await server.tending.look()
         assert [(each.key_id, each.state) for each in await client.keys()] == [("key-1", "active")]
+
+
+async def test_a_damaged_certificate_of_a_retired_epoch_is_replaced_too(scene):
+    server = scene.running.server
+    real = await server.ceremonies.certificate("bird", 1)
+    async with connect(scene) as client:
+        await approved(scene, client.key_rotate("bird"))
+    await execute(scene, update(KeyRow).filter_by(key_id="bird", epoch=1).values(certificate=b"damaged"))
+    server.tending._learning._intact.clear()  # as after a start
+    for name in scene.committee.ids:
+        await scene.probe(name)
+    await server.tending.look()
+    assert peek_certificate(await server.ceremonies.certificate("bird", 1)) == peek_certificate(real)
+    async with connect(scene) as client:
+        assert await states(client) == [(2, "active"), (1, "retired")]
