@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 
 from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_of
 from keyquorum.cluster.one_reading import Reader, from_one_reading
@@ -29,6 +30,7 @@ __all__ = [
     "require_meant",
     "require_same_key",
     "require_undisputed",
+    "warn_of_disputes",
     "warn_of_other_meanings",
 ]
 
@@ -100,6 +102,30 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
     if doubted:
         message = "warning: only the coordinator says what these names mean: %s. `keyquorum data show NAME` says why."
         _LOG.warning(message, some_of(doubted))
+
+
+@skipped_if_older
+async def warn_of_disputes(session: Session, shown: Sequence[Description]) -> None:
+    """Warn of the inherited data sets in the owner's list that cannot be used by their names."""
+    if not shown:  # an empty list needs no passphrase
+        return
+    changes = session.changes("owner")
+    me = await session.unlocked("owner")
+    disputed = list[str]()
+    with suppress(UnavailableError):  # a list must be possible while custodians are away
+        for identity in {each.owner_identity for each in shown} - {me.owner_identity}:
+            if not await rivals(changes, me.name, identity, me.owner_identity):
+                continue
+            for about in (each for each in shown if each.owner_identity == identity):
+                try:
+                    await require_undisputed(changes, about, about.digest, me.owner_identity)
+                except RefusedError as error:
+                    if error.reason is not Reason.DIGEST:
+                        raise
+                    disputed.append(about.name)
+    if disputed:
+        message = "warning: another identity of %s has used or removed these names, so they were not passed on: %s."
+        _LOG.warning(f"{message} Use their digests, or push them again.", me.name, some_of(sorted(disputed)))
 
 
 @skipped_if_older

@@ -16,7 +16,13 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.file_ids import registered_ids, unmatched
 from keyquorum.data.listing import Listing
 from keyquorum.data.mailbox import publish_mailbox
-from keyquorum.data.meaning import is_trusted, require_listed_key, require_meant, warn_of_other_meanings
+from keyquorum.data.meaning import (
+    is_trusted,
+    require_listed_key,
+    require_meant,
+    warn_of_disputes,
+    warn_of_other_meanings,
+)
 from keyquorum.data.notices import notify
 from keyquorum.data.push_pull import pull, push, start_of_body
 from keyquorum.data.sealed.opening import rewrap_header
@@ -84,6 +90,7 @@ class StorageMethods:
                 if each.facts.complete and not each.facts.earlier_identity:
                     named.append(each.header.description)
         await warn_of_other_meanings(self._session, named)
+        await warn_of_disputes(self._session, named)
         return tuple(found)
 
     async def data_set(self, name: str) -> DataSet:

@@ -1,10 +1,11 @@
 """Two true answers about a data set's name never add up to a meaning that it has never had."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.data import meaning
+from keyquorum.data import meaning, storage_methods
 from keyquorum.data.listing import Listing
 from keyquorum.data.sealed.sealing import describe
 from keyquorum.data.store import Store
@@ -13,6 +14,8 @@ from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
+from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
+from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.support.ceremonies import refused
 from tests.support.data_sets import SECRET
 from tests.support.keys.held_requests import delay
@@ -75,6 +78,26 @@ def test_a_list_warns_of_a_name_that_another_team_has_given(local, caplog, is_fa
     _, liar = witnessed(local)
     asyncio.run(meaning.warn_of_other_meanings(liar.session(local.heir), [header.description]))
     assert ("what these names mean: scans" in caplog.text) == is_false
+
+
+@pytest.mark.parametrize("is_disputed", [True, False])
+def test_a_list_warns_of_an_inherited_name_that_cannot_be_used(local, monkeypatch, caplog, is_disputed):
+    adds_grant(local, local.hospital, local.hospital)
+    heir, old = local.admit("hospital"), local.recoverable
+    if is_disputed:
+        asyncio.run(listing_of(local, heir).remove_earlier(old))
+    local.transfer(heir=heir, by_operators=True)
+
+    async def entries(store):
+        yield await store.get("scans")
+
+    monkeypatch.setattr(Store, "entries", entries)
+    monkeypatch.setattr(storage_methods, "warn_of_other_meanings", AsyncMock())
+    session = session_of(local, heir, old)
+    session.connection("owner").unary.return_value = as_claimed(StoredDataSet(header=old.encoded, complete=True))
+    assert len(asyncio.run(storage_methods.StorageMethods(session).data_sets())) == 1
+    assert ("were not passed on: scans" in caplog.text) == is_disputed
+    assert by_name(local, heir, old) == (Reason.DIGEST if is_disputed else "ok")
 
 
 def test_a_second_removal_gives_no_name_back_to_a_delayed_command(local, monkeypatch):
