@@ -31,6 +31,7 @@ __all__ = [
     "ENDORSEMENT_TYPE",
     "MAX_KEY_FILE",
     "MAX_SEEDS",
+    "SHORTEST_SECONDS",
     "Endorsement",
     "SealingKey",
     "assemble",
@@ -43,6 +44,8 @@ __all__ = [
 ENDORSEMENT_TYPE: Final = "application/vnd.keyquorum.sealing-key-endorsement.v1+json"
 MAX_SEEDS: Final = 128
 """The most seeds of an epoch that data can be sealed to. Each adds 1.2 KB to a header; "5 of 9" has 126."""
+SHORTEST_SECONDS: Final = 3600
+"""An endorsement lasts at least this long, whatever the key's policy says."""
 MAX_KEY_FILE: Final = 3 << 20
 _FILE_TYPE: Final = "keyquorum-sealing-key-v1"
 _MAX_ENDORSEMENT: Final = 16384

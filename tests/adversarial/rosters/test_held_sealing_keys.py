@@ -13,6 +13,7 @@ from keyquorum.data import key_requests
 from keyquorum.data.formats import keyed
 from keyquorum.data.sealed import opening
 from keyquorum.jobs import methods
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.client_world import job_folder
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
@@ -142,3 +143,12 @@ async def test_no_service_is_sent_under_the_key_of_a_replaced_committee(scene, f
     async with connect(scene) as client:
         hold(monkeypatch, opening, "sealing_key_of", lambda: next_roster(scene, rule={"at_least": 3}))
         await fails(Reason.ROSTER, client.service_create(folder, key="key-1", until="1d"))
+
+
+async def test_an_export_warns_if_the_sealing_key_can_outlast_its_epoch(scene, caplog):
+    await scene.generate("brief", policy=KeyPolicy(retain_seconds=3599))
+    async with connect(scene) as client:
+        await client.key_export("key-1")
+        assert "can outlast its epoch" not in caplog.text
+        await client.key_export("brief")
+        assert "can outlast its epoch" in caplog.text

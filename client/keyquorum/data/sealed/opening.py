@@ -20,7 +20,7 @@ from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
-from keyquorum_core.datasets.sealing_key import SealingKey
+from keyquorum_core.datasets.sealing_key import SHORTEST_SECONDS, SealingKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.answers import Answers
@@ -37,8 +37,15 @@ async def fetch_sealing_key(session: Session, key_id: str, epoch: int | None = N
     """As :func:`sealing_key_of`, for the epoch with this number, by default the newest."""
     from keyquorum.data.sealed.sealing import warn_if_unconfirmed
 
-    found = await sealing_key_of(session, await session.key(key_id, epoch))
+    stated = await session.key(key_id, epoch)
+    found = await sealing_key_of(session, stated)
     warn_if_unconfirmed(found)
+    if stated.policy.retain_seconds < SHORTEST_SECONDS:
+        _LOG.warning(
+            "warning: key %s keeps a retired epoch for less than an hour, so this sealing key can outlast its epoch."
+            " What is sealed then never opens. Keep the original data until `keyquorum data push` succeeds.",
+            key_id,
+        )
     return found
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from keyquorum_core.datasets.sealing_key import require_sealable
+from keyquorum_core.datasets.sealing_key import SHORTEST_SECONDS, require_sealable
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.quorum import Quorum
 from keyquorum_custodian.decide.permits import EndorsementPermit
@@ -17,7 +17,6 @@ from keyquorum_custodian.decide.release.checks import Checks
 
 __all__ = ["for_new_data", "permit_endorsement"]
 
-_SHORTEST: Final = 3600
 _LONGEST: Final = 366 * 86400
 
 
@@ -55,4 +54,4 @@ def permit_endorsement(checks: Checks, epoch: Held, certified: Quorum, now: int)
 def _end_date(epoch: Held, now: int) -> int:
     """Until when data may be sealed to an epoch: its policy keeps it that long even if it is retired now, unless it
     keeps epochs for less than an hour."""
-    return now + min(max(epoch.policy.retain_seconds, _SHORTEST), _LONGEST)
+    return now + min(max(epoch.policy.retain_seconds, SHORTEST_SECONDS), _LONGEST)
