@@ -6,8 +6,8 @@ image that operators accepted for a service must not get the keys of jobs.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from keyquorum_core.attestation.formats.reference_members import bad, unique
@@ -53,6 +53,8 @@ class AcceptedImage:
     ends_at: int
     paravisor: str = ""
     """The name of the image below it, on a cloud that has one. A service's register ``image`` has that name."""
+    registers: Mapping[str, Collection[bytes]] = field(default_factory=dict, compare=False)
+    """The accepted values of other registers than the measurement, by the names that services use."""
 
     def has_role(self, role: str) -> bool:
         return self.roles is None or role in self.roles

@@ -218,4 +218,7 @@ def _is_named(image: AcceptedImage, registers: Mapping[str, str]) -> bool:
     """Whether a machine with this image could have these registers."""
     values = {"image": image.paravisor or image.name, "measurement": image.measurement, "mrtd": image.measurement}
     own = {name.partition(".")[2]: value for name, value in registers.items() if name.partition(".")[0] == image.type}
+    for name in own.keys() & image.registers.keys():
+        if own[name] not in {each.hex() for each in image.registers[name]}:
+            return False
     return bool(own) and all(values[name] == value for name, value in own.items() if values.get(name))

@@ -6,6 +6,7 @@ from keyquorum.jobs.services.folder import _warn_of_any_guest
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.job.service import Service
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_custodian.outlook.workers import _is_named
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support import vendor
 from tests.support.scenes import changes, outlook
@@ -150,6 +151,23 @@ def test_a_service_stops_with_the_first_of_its_images(world, monkeypatch, pcr):
     assert world.status()[thing.subject.id].stops_at == end + 1
     world.wait(end + 60)
     agree(world, thing)
+
+
+def test_a_service_stops_when_its_pcr_is_no_longer_accepted(world, monkeypatch):
+    body, thing = with_tpm(world, monkeypatch)
+    index, value = next(iter(composite.PCRS.items()))
+    body["tpm2"]["pcrs"][str(index)] = ["ab" * len(value)]
+    decide(world, "reference-values", body)
+    agree(world, thing)
+
+
+@pytest.mark.parametrize(("kind", "register"), [("sev-snp", "host_data"), ("tdx", "rtmr2"), ("tdx", "mrconfigid")])
+def test_an_image_fits_only_the_registers_that_it_accepts(kind, register):
+    body = composite.reference_body()
+    accepted = body[kind]["images"][0][register][0]
+    image = next(each for each in vendor.read_reference(body).accepted_images() if each.type == kind)
+    assert _is_named(image, {f"{kind}.{register}": accepted})
+    assert not _is_named(image, {f"{kind}.{register}": "7e" * (len(accepted) // 2)})
 
 
 def test_the_status_knows_each_measurement_that_can_be_revoked(world):

@@ -52,7 +52,8 @@ class _Azure(EvidenceType[AzureReferenceValues]):
         for guest in section.vtpm.accepted_images(self.name):
             for below in section.hardware.images:
                 roles, end = common_roles((guest.roles, below.roles)), min(guest.ends_at, end_of(below.until))
-                found.append(AcceptedImage(self.name, guest.name, roles, measured[below.name].hex(), end, below.name))
+                measurement = measured[below.name].hex()
+                found.append(AcceptedImage(self.name, guest.name, roles, measurement, end, below.name, guest.registers))
         return found
 
     def measurements(self, section: AzureReferenceValues) -> list[tuple[str, bytes]]:

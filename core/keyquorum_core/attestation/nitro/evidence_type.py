@@ -45,10 +45,13 @@ class _Nitro(EvidenceType[NitroReferenceValues]):
 
     def images(self, section: NitroReferenceValues) -> list[AcceptedImage]:
         measured = dict(self.measurements(section))
-        return [
-            AcceptedImage(self.name, each.name, each.roles, measured.get(each.name, b"").hex(), end_of(each.until))
-            for each in section.images
-        ]
+        found = []
+        for each in section.images:
+            registers = {f"pcr{index}": [value] for index, value in each.pcrs.items()}
+            measurement = measured.get(each.name, b"").hex()
+            end = end_of(each.until)
+            found.append(AcceptedImage(self.name, each.name, each.roles, measurement, end, registers=registers))
+        return found
 
     def measurements(self, section: NitroReferenceValues) -> list[tuple[str, bytes]]:
         return [(each.name, each.pcrs[pcr]) for each in section.images if (pcr := 4 if section.tpm else 0) in each.pcrs]

@@ -48,7 +48,14 @@ class _SevSnp(EvidenceType[SnpReferenceValues]):
 
     def images(self, section: SnpReferenceValues) -> list[AcceptedImage]:
         return [
-            AcceptedImage(self.name, each.name, each.roles, each.measurement.hex(), end_of(each.until))
+            AcceptedImage(
+                self.name,
+                each.name,
+                each.roles,
+                each.measurement.hex(),
+                end_of(each.until),
+                registers={"host_data": each.host_data},
+            )
             for each in section.images
         ]
 

@@ -44,10 +44,13 @@ class _Tdx(EvidenceType[TdxReferenceValues]):
         return section.trusts_development
 
     def images(self, section: TdxReferenceValues) -> list[AcceptedImage]:
-        return [
-            AcceptedImage(self.name, each.name, each.roles, each.mrtd.hex(), end_of(each.until))
-            for each in section.images
-        ]
+        found = []
+        for each in section.images:
+            registers = {f"rtmr{index}": values for index, values in enumerate(each.rtmrs)}
+            registers["mrconfigid"] = each.mrconfigid
+            end = end_of(each.until)
+            found.append(AcceptedImage(self.name, each.name, each.roles, each.mrtd.hex(), end, registers=registers))
+        return found
 
     def measurements(self, section: TdxReferenceValues) -> list[tuple[str, bytes]]:
         return [(each.name, each.mrtd) for each in section.images]

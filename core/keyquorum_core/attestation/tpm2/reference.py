@@ -52,10 +52,12 @@ class Tpm2ReferenceValues:
     def accepted_images(self, kind: str) -> list[AcceptedImage]:
         """An image ends with the first grace period of its PCRs. Without images, there is one without a name."""
         found = []
+        accepted = {f"pcr{index}": frozenset(values) for index, values in self.pcrs.items()}
         for each in self.images:
+            registers = accepted | {f"pcr{index}": frozenset([value]) for index, value in each.pcrs.items()}
             end = min((end_of(self.pcrs[index][value]) for index, value in each.pcrs.items()), default=end_of(None))
-            found.append(AcceptedImage(kind, each.name, each.roles, "", end))
-        return found or [AcceptedImage(kind, "", None, "", end_of(None))]
+            found.append(AcceptedImage(kind, each.name, each.roles, "", end, registers=registers))
+        return found or [AcceptedImage(kind, "", None, "", end_of(None), registers=accepted)]
 
     @classmethod
     def parse(cls, value: object) -> Tpm2ReferenceValues:
