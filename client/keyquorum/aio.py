@@ -172,6 +172,7 @@ def connect(
     seconds for more answers.
 
     With a ``reason``, by default ``KEYQUORUM_REASON``, a call that lacks approvals asks for them, and waits.
+    Jobs and services then get public manifests, which approvers can read.
 
     Raises the errors of :func:`keyquorum.load_profile`.
     """

@@ -20,6 +20,7 @@ __all__ = [
     "earlier_by_chain",
     "earlier_identities",
     "givers",
+    "has_held",
     "inherited_identities",
     "is_own",
     "leads_to",
@@ -147,6 +148,15 @@ async def require_owners_header(session: Session, header: DataSetHeader) -> None
     may_sign = is_holder or (await changes.read([mark])).statements.newest(mark).digest
     if about.owner_identity.fingerprint not in holders or not may_sign:
         raise _of_stranger(header)
+
+
+async def has_held(session: Session, name: str, identity: PublicIdentity) -> bool:
+    """Whether a quorum states that this identity has the name, or has passed it on."""
+    changes = session.changes("owner")
+    present = (await changes.about_owner(name)).statements.fingerprint_of(name)
+    if identity.fingerprint == present:
+        return True
+    return any(identity.fingerprint in chain for chain in await _holders(changes, name, present))
 
 
 def _of_stranger(header: DataSetHeader) -> RefusedError:

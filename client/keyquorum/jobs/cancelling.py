@@ -19,6 +19,8 @@ _LOG = logging.getLogger("keyquorum")
 
 async def enter_cancellation(session: Session, owner: LoadedKeys, job: Job) -> None:
     """Call this when the coordinator has cancelled the job. It warns unless every custodian refuses the job."""
+    if not session.profile.roster.is_at_least("0.4"):
+        await session.look_for_roster(job.key_id)
     changes = session.changes("owner")
     roster = session.profile.roster
     identity = owner.identity.public

@@ -56,7 +56,7 @@ def with_form(settings: JobSettings, roster: Roster, reader: str) -> JobSettings
 
 async def _reader(session: Session, settings: JobSettings, cluster: Regions) -> str:
     if session.reason:
-        return "approvers read them"
+        return "a reason is given, so approvers may have to read them"
     if await _policy_reads_names(session, settings.classification, cluster):
         return f"the policy for {settings.classification} reads the names of files"
     if grant := await grant_that_names_code(session, settings.options.data_sets):

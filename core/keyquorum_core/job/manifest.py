@@ -79,6 +79,7 @@ __all__ = [
     "OUTCOMES",
     "PREDICATE_TYPE",
     "PRIVATE_ENTRYPOINT",
+    "PUBLIC_VARIABLES",
     "RESULT_TYPE",
     "SMALL_BYTES",
     "ArtifactDigest",
@@ -108,6 +109,8 @@ STATEMENT_TYPE: Final = "https://in-toto.io/Statement/v1"
 PREDICATE_TYPE: Final = "urn:keyquorum:job-manifest:v1"
 PRIVATE_ENTRYPOINT: Final = ("(private)",)
 """Stands in a private manifest for the real one."""
+PUBLIC_VARIABLES: Final = frozenset({"KEYQUORUM_ARRAY_INDEX", "KEYQUORUM_ARRAY_SIZE"})
+"""They stay in a private manifest, so that every machine of the owner finds an array's jobs."""
 
 MAX_LIFETIME: Final = 30 * 24 * 3600
 """The longest time from ``not_before`` to ``not_after``, in seconds, so that a forgotten manifest expires."""
@@ -320,7 +323,8 @@ def _check_subjects(subjects: tuple[Subject, ...]) -> None:
 def _check_private(manifest: Manifest) -> None:
     """No value has two places. A reader of the public one would judge another job than the worker runs."""
     options = manifest.options
-    given = options.env, options.secrets, options.executables, options.service and options.service.secrets
+    variables = options.env.keys() - PUBLIC_VARIABLES
+    given = variables, options.secrets, options.executables, options.service and options.service.secrets
     if any(given) or manifest.entrypoint != PRIVATE_ENTRYPOINT:
         raise _bad("a private manifest shows a private member", "no entrypoint, env, secrets or executables")
     if not any(each.name == PRIVATE and each.sha256 for each in manifest.subjects):

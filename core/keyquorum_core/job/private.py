@@ -18,7 +18,14 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader
 from keyquorum_core.job.attachments import MAX_SOFTWARE, PRIVATE, SECRETS, SOFTWARE
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
-from keyquorum_core.job.manifest import MAX_ARGUMENTS, MAX_SUBJECTS, PRIVATE_ENTRYPOINT, Manifest, Subject
+from keyquorum_core.job.manifest import (
+    MAX_ARGUMENTS,
+    MAX_SUBJECTS,
+    PRIVATE_ENTRYPOINT,
+    PUBLIC_VARIABLES,
+    Manifest,
+    Subject,
+)
 
 __all__ = ["MAX_PRIVATE", "conceal", "find_private", "reveal"]
 
@@ -48,7 +55,7 @@ def conceal(manifest: Manifest, salt: str = "") -> tuple[Manifest, bytes]:
         salt=salt or secrets.token_hex(32),
         subjects=tuple(each for each in manifest.subjects if each.name not in public),
         entrypoint=manifest.entrypoint,
-        env=options.env,
+        env={name: value for name, value in options.env.items() if name not in PUBLIC_VARIABLES},
         secrets=options.secrets if service is None else service.secrets,
         executables=options.executables,
     ).payload()
@@ -63,7 +70,8 @@ def conceal(manifest: Manifest, salt: str = "") -> tuple[Manifest, bytes]:
     subjects = [each for each in manifest.subjects if each.name in public]
     subjects.append(Subject(PRIVATE, hashlib.sha256(part).hexdigest()))
     service = service and replace(service, secrets=())
-    options = replace(options, private=True, env={}, secrets=(), executables="", service=service)
+    env = {name: value for name, value in options.env.items() if name in PUBLIC_VARIABLES}
+    options = replace(options, private=True, env=env, secrets=(), executables="", service=service)
     return replace(manifest, subjects=tuple(subjects), entrypoint=PRIVATE_ENTRYPOINT, options=options), part
 
 
@@ -87,7 +95,8 @@ def reveal(manifest: Manifest, data: bytes) -> Manifest:
     if not manifest.options.private or signed not in manifest.subjects:
         raise RefusedError(Reason.DIGEST, "the private part is not the one that the manifest names")
     part = _PrivatePart.parse(data)
-    options = replace(manifest.options, private=False, env=part.env, executables=part.executables)
+    env = {**part.env, **manifest.options.env}
+    options = replace(manifest.options, private=False, env=env, executables=part.executables)
     if options.service is None:
         options = replace(options, secrets=part.secrets)
     else:

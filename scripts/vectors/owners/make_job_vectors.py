@@ -109,7 +109,7 @@ def manifest_options() -> None:
 
 
 def manifest_private() -> None:
-    options = JobOptions(env={"ANSATZ": "uccsd"}, version=2)
+    options = JobOptions(env={"ANSATZ": "uccsd", "KEYQUORUM_ARRAY_INDEX": "7"}, version=2)
     whole = dataclasses.replace(example_manifest(identity("alice")), options=options)
     signed, part = conceal(whole, fixed("salt").hex())
     data = m.payload(signed)

@@ -58,7 +58,8 @@ def test_no_node_sees_a_mark_and_the_owner_does(running, tmp_path):
     # Another machine has the command once it has opened the result.
     shutil.rmtree(running.layout.root / "state" / "jobs")
     with running.connect() as client:
-        assert client.job(jobs[1]).manifest.entrypoint == PRIVATE_ENTRYPOINT
+        unopened = client.job(jobs[1])
+        assert (unopened.manifest.entrypoint, unopened.array_index) == (PRIVATE_ENTRYPOINT, 1)
         client.result(jobs[1]).close()
         assert client.job(jobs[1]).manifest.entrypoint == COMMAND
 

@@ -83,7 +83,8 @@ export function parseManifest(payload) {
   need(![...names].some(inFile), "MALFORMED", "a name is both a file and a folder");
   need(predicate.apart || subject.every((each) => each.digest.sha256), "MALFORMED", "BLAKE3 needs the option apart");
   if (predicate.private) {
-    const shown = predicate.env ?? predicate.secrets ?? predicate.executables;
+    const hasVariables = Object.keys(predicate.env ?? {}).some((name) => !/^KEYQUORUM_ARRAY_(INDEX|SIZE)$/.test(name));
+    const shown = hasVariables || predicate.secrets || predicate.executables;
     const hasPart = subject.some((each) => each.name === ".keyquorum-manifest" && each.digest.sha256);
     need(!shown && predicate.entrypoint.join("\n") === "(private)", "MALFORMED", "a private manifest shows too much");
     need(hasPart, "MALFORMED", "a private manifest names no private part");

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import suppress
 
+from keyquorum.cluster.heirs import has_held
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.grants.named_data import find_data, stored_grants
-from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.grant import Grant, needs_grant
 from keyquorum_core.errors import RefusedError
+from keyquorum_protos.v1.sealing_pb2 import StoredGrant
 
 __all__ = ["grant_that_names_code"]
 
@@ -17,12 +19,24 @@ async def grant_that_names_code(session: Session, data_sets: Collection[str]) ->
     """A grant to the caller for one of these data sets, which names code. The data's owner has signed it."""
     if not data_sets:
         return None
-    me, now = session.profile.principal("owner").name, session.clock()
+    me, now = await session.unlocked("owner"), session.clock()
     for stored in await stored_grants(session):
         claimed = Grant.peek(stored.grant)
-        is_usable = claimed.to == me and not stored.revoked and now < claimed.not_after
+        is_mine = claimed.to == me.name and claimed.to_identity in ("", me.owner_identity.fingerprint)
+        is_usable = is_mine and not stored.revoked and now < claimed.not_after
         if is_usable and claimed.entrypoint_sha256 and claimed.data_sha256 in data_sets:
-            # The coordinator could invent a grant, to read the manifest.
             with suppress(RefusedError):
-                return Grant.open(stored.grant, await find_data(session, f"{stored.owner}/{claimed.data_sha256}"))
+                if await _is_real(session, stored, claimed):
+                    return claimed
     return None
+
+
+async def _is_real(session: Session, stored: StoredGrant, claimed: Grant) -> bool:
+    """The coordinator could invent a grant, to read the manifest. Raises ``SIGNATURE…``."""
+    me = await session.unlocked("owner")
+    header = await find_data(session, f"{stored.owner}/{claimed.data_sha256}")
+    heir = Grant.open(stored.grant, header).signer
+    if not needs_grant(header, me.name, me.owner_identity, me.delegate):
+        return False
+    # Anyone can call itself the heir of the data's owner.
+    return heir is None or await has_held(session, header.description.owner, heir)

@@ -72,7 +72,7 @@ class PackedJob:
     """A ``.kqj`` file whose signatures and bundle are verified."""
 
     manifest: Manifest
-    """With its private part, which the file shows to its carrier. Only the signed part goes to the coordinator."""
+    """With its private part, unless the job has ``private = true``. Only the signed part goes to the coordinator."""
     binding: JobBinding
     manifest_envelope: bytes
     opening_envelope: bytes
@@ -103,7 +103,7 @@ class PackedJob:
         manifest, binding, opening = open_job(envelope, opened, signer, claimed.binding().job_id)
         bundle.sha256 = bytes.fromhex(opening.bundle_sha256)
         _require_digest(bundle, bundle.sha256, "bundle")
-        if manifest.options.private:
+        if manifest.options.private and last:
             return PackedJob(reveal(manifest, last), binding, envelope, opened, b"", bundle)
         return PackedJob(manifest, binding, envelope, opened, last, bundle)
 
@@ -168,6 +168,7 @@ def pack(
     if settings.options.data:  # without a network, it is not known whether a grant needs these options
         settings = exactly(folder, settings)
     reader = "a grant may name the code" if settings.options.data and not settings.private else ""
+    for_carrier = not settings.private
     settings = with_form(settings, to.roster, reader)
     prepared = prepare(
         owner,
@@ -194,7 +195,7 @@ def pack(
         own_copy = seal(owner.recipient.public, new_key.root, _own_info(job))
         _keep_own_key(own_key or _own_key_file(job.job_id), own_copy)
         # The last section has no key. With one, a stolen key file would open the job without a release.
-        for document in (prepared.envelope, opening.sign(owner.identity), prepared.private):
+        for document in (prepared.envelope, opening.sign(owner.identity), prepared.private if for_carrier else b""):
             file.write(memoryview(framed(document)))
     return job.job_id
 
