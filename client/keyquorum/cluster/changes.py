@@ -88,7 +88,7 @@ class Changes:
         """The same changes, but :meth:`read` counts only custodians that state this change as decided.
 
         So no stale or forked quorum can hide what the ledger has before it."""
-        return Changes(self._connection, self._profile, digest)
+        return type(self)(self._connection, self._profile, digest)
 
     def mark_reported(self, digests: Iterable[str]) -> None:
         """Do not warn that these changes are undecided. The caller must show their outcomes."""

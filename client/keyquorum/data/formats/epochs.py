@@ -6,6 +6,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.session import Session
+from keyquorum.legacy.protocol import skipped_if_older
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
@@ -40,6 +41,7 @@ async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecor
     return found
 
 
+@skipped_if_older
 async def require_not_erased(session: Session, epoch: KeyRecord) -> None:
     """Raise :class:`UnavailableError` (``NO_QUORUM``) unless a quorum knows of no erasure of this epoch."""
     from keyquorum_core.changes.real_epochs import ClaimedEpoch  # late, so that `data decrypt` starts quickly

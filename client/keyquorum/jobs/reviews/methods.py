@@ -354,6 +354,8 @@ class ReviewMethods:
 
     async def _require_present_submitter(self, manifest: Manifest) -> None:
         await self._require_present(manifest.owner, manifest.owner_identity)
+        if manifest.delegate is not None:
+            protocol_of(self._session.profile.roster).require("teams")
         if manifest.delegate is not None and not manifest.delegate.issuer:
             await self._require_present(manifest.delegate.name, manifest.delegate.identity)
         await require_still_delegated(self._session.changes("owner"), manifest, self._session.clock)
