@@ -5,9 +5,11 @@ import time
 import pytest
 
 from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
+from keyquorum_coordinator.jobs.dispatching.matching import Machine
 from keyquorum_coordinator.jobs.dispatching.workers import Workers
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.server.calls.release_stream import Answering
+from keyquorum_gpu_worker.environment.provider import ALWAYS
 from tests.support.client_world import job_folder
 from tests.support.jobs.releases import QUORUM
 from tests.support.keys.invented_epochs import worker_of
@@ -40,7 +42,7 @@ async def test_the_worker_soon_gets_the_job_again(scene, tmp_path, monkeypatch, 
         await worker.close()
     assert dispatcher.workers.hear("gpu-1").machine.region != "us"
     monkeypatch.setattr(dispatcher, "_clock", lambda: time.time() + 6)
-    assert (await dispatcher.claim("gpu-1", None, 1)).job_id == job.id
+    assert (await dispatcher.claim("gpu-1", Machine(features=ALWAYS), 1)).job_id == job.id
 
 
 def test_jobs_that_come_back_together_are_one_fault():

@@ -21,9 +21,8 @@ pytestmark = pytest.mark.slow
 
 
 async def test_upgrade_roster_kept_out_of_the_ledger(older, monkeypatch):
-    kind = type(older.running.server.changes)
     for name in ("take_offers", "enter", "append"):
-        monkeypatch.setattr(kind, name, AsyncMock())
+        monkeypatch.setattr(f"keyquorum_coordinator.ledger.changes.Changes.{name}", AsyncMock())
     await next_roster(older, oldest_release=RELEASE)
     async with connect(older) as c:
         s = await c.status()
