@@ -123,7 +123,7 @@ async def end_under_limits(failing):
         return end
 
     around = SimpleNamespace(log_bytes=1 << 20, link=None, waits=lambda *_: None)
-    manifest = SimpleNamespace(options=SimpleNamespace(nodes=4), resources=SimpleNamespace(output_mib=1))
+    manifest = SimpleNamespace(options=JobOptions(nodes=4), resources=SimpleNamespace(output_mib=1))
     meeting = SimpleNamespace(rank=0, told=nothing)
     limited, end = SimpleNamespace(granted=True, restricted=True, limits={"mean": 8}), ending(0)
     execution = RankExecution(meeting, around, SimpleNamespace(manifest=manifest), None, end, *[None] * 4, limited)

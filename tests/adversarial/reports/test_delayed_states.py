@@ -71,7 +71,7 @@ async def test_last_event_held(scene, monkeypatch, then):
 )
 async def test_retired_before_upgrade(older, monkeypatch, lie):
     """is-1 is honest and misses the last step. no-1 and jp-1 lie. ch-1 and ch-2 have retired epoch 1."""
-    monkeypatch.setattr(type(older.running.server.changes), "take_offers", AsyncMock())
+    monkeypatch.setattr("keyquorum_coordinator.ledger.changes.Changes.take_offers", AsyncMock())
     before = list((await older.running.server.status_reporter.status()).epochs)
     ask = Driver.ask
 

@@ -31,7 +31,7 @@ async def test_order_sent_again(scene, then):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("lie", ["none", "hide", "liar"])
 async def test_withheld_import_is_listed(older, monkeypatch, lie):
-    monkeypatch.setattr(type(older.running.server.changes), "take_offers", AsyncMock())
+    monkeypatch.setattr("keyquorum_coordinator.ledger.changes.Changes.take_offers", AsyncMock())
     honest = description._epoch_list
 
     def epoch_list(node):
@@ -61,7 +61,7 @@ async def test_withheld_import_is_listed(older, monkeypatch, lie):
 @pytest.mark.parametrize("heard", [False, True])
 async def test_retired_before_the_upgrade_is_not_verified_as_active(older, monkeypatch, heard):
     """is-1 is honest and misses the last step. no-1 lies. ch-1 is honest and retires epoch 1."""
-    monkeypatch.setattr(type(older.running.server.changes), "take_offers", AsyncMock())
+    monkeypatch.setattr("keyquorum_coordinator.ledger.changes.Changes.take_offers", AsyncMock())
     before = list((await older.running.server.status_reporter.status()).epochs)
     ask = Driver.ask
 

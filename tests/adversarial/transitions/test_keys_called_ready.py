@@ -54,7 +54,7 @@ async def test_a_key_that_only_a_liar_still_holds(scene, monkeypatch, lie):
 
 
 async def test_a_key_whose_import_is_withheld(older, monkeypatch):
-    monkeypatch.setattr(type(older.running.server.changes), "take_offers", AsyncMock())
+    monkeypatch.setattr("keyquorum_coordinator.ledger.changes.Changes.take_offers", AsyncMock())
     await next_roster(older, oldest_release=RELEASE)
     await takes_no_work(older)
     assert "key-1" in await awaited(older)

@@ -10,6 +10,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import RefusedError
+from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import attempt_context
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.attempt.ranks import meeting
@@ -22,7 +23,7 @@ JOB_KEY = DerivedKey(bytes(32), b"the owner has this key".ljust(32), b"")
 LEASE = 5
 DOCUMENTS = SimpleNamespace(
     job_id=JOB,
-    manifest=SimpleNamespace(options=SimpleNamespace(nodes=2), resources=SimpleNamespace(output_mib=1), not_after=0),
+    manifest=SimpleNamespace(options=JobOptions(nodes=2), resources=SimpleNamespace(output_mib=1), not_after=0),
 )
 
 
