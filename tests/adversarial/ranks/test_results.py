@@ -145,7 +145,7 @@ async def nothing(*_):
 
 def reviewed_rank(rank, end):
     around = SimpleNamespace(log_bytes=1 << 20, link=None, waits=lambda *_: None, draining=lambda: True)
-    manifest = SimpleNamespace(options=SimpleNamespace(nodes=3), resources=SimpleNamespace(output_mib=1))
+    manifest = SimpleNamespace(options=JobOptions(nodes=3), resources=SimpleNamespace(output_mib=1))
     meeting, beat = SimpleNamespace(rank=rank, told=nothing, failed=True), SimpleNamespace(cancelled=False)
     data = SimpleNamespace(granted=True, restricted=True, limits=None, reviewers=("clinic",))
     execution = RankExecution(meeting, around, SimpleNamespace(manifest=manifest), None, end, beat, *[None] * 3, data)
