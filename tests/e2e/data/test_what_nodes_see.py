@@ -49,7 +49,7 @@ def forms(text):
 
 
 def test_no_node_stores_or_logs_a_private_value_or_its_digest(running, tmp_path, monkeypatch):
-    kinds = "variable", "secret", "licence", "data", "data's file", "job's name", "small"
+    kinds = "purpose", "variable", "secret", "licence", "data", "data's file", "job's name", "small"
     marks = {kind: secrets.token_hex(12) for kind in kinds}
     job, data = tmp_path / "job", tmp_path / "data"
     job.mkdir()
@@ -64,11 +64,11 @@ def test_no_node_stores_or_logs_a_private_value_or_its_digest(running, tmp_path,
         client.encrypt(running.key, data, tmp_path / "set.kqs", classification="research", name="set")
         client.data_push(tmp_path / "set.kqs")
         client.encrypt(running.key, marks["small"].encode(), classification="research")
-        submitted = client.submit(job, key=running.key, name=marks["job's name"])
+        submitted = client.submit(job, key=running.key, name=marks["job's name"], purposes=marks["purpose"])
         with pytest.raises(keyquorum.JobFailedError) as caught:
             client.result(submitted.id, timeout=120)
         with caught.value.result as result:
             assert f"ValueError: {marks['data']}".encode() in result.log
     running.cluster.stop()
     stored = b"".join(path.read_bytes() for path in running.layout.root.rglob("*") if path.is_file())
-    assert [kind for kind, mark in marks.items() if any(each in stored for each in forms(mark))] == ["variable"]
+    assert [kind for kind, mark in marks.items() if any(each in stored for each in forms(mark))] == ["purpose"]

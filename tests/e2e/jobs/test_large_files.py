@@ -204,8 +204,9 @@ def test_keys_that_a_keeper_gave_out_open_no_later_note(running, client, folder,
     earlier = set(given)
     (folder / "input").write_bytes(os.urandom(SIZE))
     job = client.submit(folder, key=running.key)
+    key = given[-1]  # the note is the last thing that a submit writes
     source(client, job)
     (note,) = client.profile.state_dir.glob(f"uploads/*.{job.id}")
     data = note.read_bytes()
-    assert given[-1] not in earlier
-    assert AESGCM(given[-1]).decrypt(data[:12], data[12:], note.name.encode())
+    assert key not in earlier
+    assert AESGCM(key).decrypt(data[:12], data[12:], note.name.encode())
