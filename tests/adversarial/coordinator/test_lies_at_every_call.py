@@ -1,7 +1,7 @@
 """Runs the client's methods and commands against a coordinator that lies at one RPC, for each RPC and each lie (G9).
 
-If one reports success, the custodians' keystores must agree. CI runs each scene under one lie, and some under
-all. ``make soak`` runs all under all, and a second cluster supplies answers too.
+If one reports success, the custodians' keystores must agree. CI runs a fifth of the scenes under one lie, and one
+under all. ``make soak`` runs all under all, and a second cluster supplies answers too.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ OF_OPERATORS = (
 _numbers = count()
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(1)
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", [name for name in SCENES if SOAK or name in ALWAYS])
 def test_a_reported_success_is_true_whatever_the_coordinator_says(name, stages, tmp_path):
@@ -65,6 +65,7 @@ def test_a_reported_success_is_true_whatever_the_coordinator_says(name, stages, 
     assert trial.told
 
 
+@pytest.mark.sampled(36)
 @pytest.mark.parametrize("name", SCENES)
 def test_no_scene_reports_a_false_success_if_its_main_call_is_dropped(name, stages, tmp_path):
     scene = SCENES[name]

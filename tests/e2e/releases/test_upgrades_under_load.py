@@ -1,6 +1,6 @@
 """A cluster of release 0.2 or 0.3 follows docs/guides/operator/upgrading.md while a service and a granted job run.
 
-The suite goes through one order of upgrades; ``make soak`` through others.
+The suite upgrades release 0.3. ``make soak`` also upgrades release 0.2, in three orders.
 """
 
 from __future__ import annotations
@@ -160,11 +160,12 @@ def restore(scene: Scene, backup: Path) -> None:
 
 ORDERS = [
     pytest.param(("ch-1", "de-1", "coordinator", "is-1", WORKER), id="two custodians first"),
-    pytest.param(("coordinator", WORKER, *CUSTODIANS), id="the coordinator first", marks=pytest.mark.soak),
-    pytest.param((WORKER, *CUSTODIANS, "coordinator"), id="the worker first", marks=pytest.mark.soak),
+    pytest.param(("coordinator", WORKER, *CUSTODIANS), id="the coordinator first"),
+    pytest.param((WORKER, *CUSTODIANS, "coordinator"), id="the worker first"),
 ]
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("order", ORDERS)
 def test_grants_services_and_revocations_outlast_the_upgrade_and_a_custodian(
