@@ -13,7 +13,7 @@ import hashlib
 import hmac
 import re
 import struct
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final
@@ -39,8 +39,8 @@ from keyquorum_core.release.slots import MAX_SLOTS
 from keyquorum_core.times import between, duration, moment
 
 __all__ = [
-    "IDENTITY_SIGNATURE",
     "LEAF_TYPE",
+    "MAX_IDENTITY_SIGNATURE",
     "NOT_ACCEPTED",
     "NO_LEASE",
     "RECEIPT_SKEW",
@@ -61,11 +61,12 @@ __all__ = [
     "make_window",
     "open_share",
     "open_window",
-    "receipt_message",
+    "receipt_digest",
+    "receipts_message",
     "require_current",
     "share_info",
     "sign_answer",
-    "sign_receipt",
+    "sign_receipts",
     "verify_answer",
     "verify_identity_signature",
     "verify_receipt",
@@ -79,8 +80,10 @@ NOT_ACCEPTED: Final = frozenset(
     {Reason.MEASUREMENT, Reason.TCB, Reason.VMPL, Reason.PLATFORM, Reason.CHIP_ID, Reason.PROVENANCE}
 )
 """The reasons that an unchanged machine gets when a grace period ends, or when operators accept less."""
-IDENTITY_SIGNATURE: Final = 64 + 3309
-"""The bytes of an Ed25519 and an ML-DSA-65 signature."""
+_PAIR: Final = 64 + 3309
+_MOST_RECEIPTS: Final = 64
+MAX_IDENTITY_SIGNATURE: Final = _PAIR + 32 * _MOST_RECEIPTS
+"""The bytes of an Ed25519 and an ML-DSA-65 signature, and of the digests of the receipts that share them."""
 WINDOW_SECONDS: Final = 30
 WINDOW_LIFETIME: Final = 2 * WINDOW_SECONDS
 """Answer key and nonce of a window stay valid during the next window, for requests that are under way at its end."""
@@ -385,7 +388,7 @@ class Answer:
     sealed: bytes
     signature: bytes
     identity_signature: bytes = b""
-    """Only for a job's worker (:func:`sign_receipt`)."""
+    """Only for a job's worker (:func:`sign_receipts`)."""
 
     def receipt(self) -> Receipt:
         named = self.custodian, self.key_id, self.epoch, self.window
@@ -407,25 +410,40 @@ def sign_answer(
     return Answer(custodian_id, key_id, epoch, window, sealed, answer_private.sign(message))
 
 
-def receipt_message(receipt: Receipt, subject: bytes, leaf_hash: bytes) -> bytes:
-    """The bytes that a custodian's identity signs for a receipt."""
+def receipt_digest(receipt: Receipt, subject: bytes, leaf_hash: bytes) -> bytes:
+    """The SHA-256 of the bytes that the answer key has signed."""
     named = receipt.custodian, receipt.key_id, receipt.epoch, receipt.window
-    return transcript("keyquorum/v1/receipt", _message(subject, leaf_hash, *named, receipt.sealed_sha256))
+    return hashlib.sha256(_message(subject, leaf_hash, *named, receipt.sealed_sha256)).digest()
 
 
-def sign_receipt(answer: Answer, identity: Identity, subject: bytes, leaf_hash: bytes) -> Answer:
-    """Adds the identity's two signatures: Ed25519, then ML-DSA-65."""
-    pair = identity.sign_pair(receipt_message(answer.receipt(), subject, leaf_hash))
-    return replace(answer, identity_signature=b"".join(pair))
+def receipts_message(digests: bytes) -> bytes:
+    """The bytes that a custodian's identity signs for the receipts with these joined digests."""
+    return transcript("keyquorum/v1/receipts", digests)
+
+
+def sign_receipts(answers: Sequence[tuple[Answer, bytes, bytes]], identity: Identity) -> list[Answer]:
+    """Adds the identity's signatures to answers, each given with its subject and leaf hash.
+
+    An ML-DSA signature takes longer than all the rest of a release. So answers that are ready together share one."""
+    signed = []
+    for first in range(0, len(answers), _MOST_RECEIPTS):
+        together = answers[first : first + _MOST_RECEIPTS]
+        digests = b"".join(receipt_digest(answer.receipt(), *about) for answer, *about in together)
+        shared = b"".join(identity.sign_pair(receipts_message(digests))) + digests
+        signed += [replace(answer, identity_signature=shared) for answer, _, _ in together]
+    return signed
 
 
 def verify_identity_signature(receipt: Receipt, identity: PublicIdentity, subject: bytes, leaf_hash: bytes) -> None:
     """Raises :class:`RefusedError` (``SIGNATURE_MISSING``, ``SIGNATURE``)."""
-    signatures = receipt.identity_signature
-    if not signatures:
-        message = f"the receipt of {receipt.custodian} has no post-quantum signature"
-        raise RefusedError(Reason.SIGNATURE_MISSING, message, details={"custodian": receipt.custodian})
-    identity.verify(receipt_message(receipt, subject, leaf_hash), signatures[:64], signatures[64:])
+    name, given = receipt.custodian, receipt.identity_signature[:MAX_IDENTITY_SIGNATURE]
+    if not given:
+        raise RefusedError(Reason.SIGNATURE_MISSING, f"the receipt of {name} has no post-quantum signature")
+    digests = given[_PAIR:]
+    # A forger could bring the identity's signatures for another release.
+    if receipt_digest(receipt, subject, leaf_hash) not in (digests[at : at + 32] for at in range(0, len(digests), 32)):
+        raise RefusedError(Reason.SIGNATURE, f"the identity of {name} has signed other receipts")
+    identity.verify(receipts_message(digests), given[:64], given[64:_PAIR])
 
 
 def window_in_words(number: int) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.release.protocol import Answer, sign_answer, sign_receipt
+from keyquorum_core.release.protocol import Answer, sign_answer, sign_receipts
 from keyquorum_custodian.canary import Canary
 from keyquorum_custodian.decide.permits import ReleasePermit
 from keyquorum_custodian.decide.release.checks import Checks
@@ -111,6 +111,7 @@ class Gate:
         quota = self.checks.own.quota
         outcomes: list[Answer | Exception] = []
         recorded: list[tuple[int, Group, ReleasePermit, bool]] = []
+        receipts: dict[int, tuple[Answer, bytes, bytes]] = {}
         for request in requests:
             try:
                 permit = self._permit(request)
@@ -122,7 +123,11 @@ class Gate:
             if is_counted:
                 quota.count(permit.signed.owner, permit.now, permit.leaf.slots or 1)
             recorded.append((len(outcomes), group, permit, is_counted))
+            if answer.sealed and permit.appraisal is not None and not is_service(permit.signed):  # for a job's result
+                receipts[len(outcomes)] = answer, permit.subject, permit.leaf_hash
             outcomes.append(answer)
+        for position, answer in zip(receipts, sign_receipts([*receipts.values()], self._windows.identity), strict=True):
+            outcomes[position] = answer
         self._keystore.settle()
         for position, group, permit, is_counted in recorded:
             if group.error is not None:
@@ -155,12 +160,9 @@ class Gate:
             return Answer(me, epoch.key_id, epoch.epoch, window.number, b"", b"")
         falsify = self._canary.falsifier(epoch.key_id, epoch.policy)
         sealed = seeds.sealed_share(permit, me, self._data_epochs, computed, falsify)
-        answer = sign_answer(
+        return sign_answer(
             window.answer_key, permit.subject, permit.leaf_hash, me, epoch.key_id, epoch.epoch, window.number, sealed
         )
-        if permit.appraisal is None or is_service(permit.signed):  # only a job's result has receipts
-            return answer
-        return sign_receipt(answer, self._windows.identity, permit.subject, permit.leaf_hash)
 
     def _record(self, permit: ReleasePermit, request: ReleaseRequest, answer: Answer) -> tuple[Group, bool]:
         """Add the release, and a worker's lease, to the keystore's next commit. The second value is whether it counts

@@ -394,7 +394,7 @@ class Share(_message.Message):
     signature: _builtins.bytes
     """The Ed25519 signature of the answer message, 64 bytes (docs/spec/release.md)."""
     identity_signature: _builtins.bytes
-    """Only for a job's worker: the Ed25519 and the ML-DSA-65 signature of the custodian's identity, for the receipt."""
+    """Only for a job's worker: the signatures of the custodian's identity for the receipt (docs/spec/release.md)."""
     def __init__(
         self,
         *,

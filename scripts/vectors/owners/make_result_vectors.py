@@ -78,8 +78,10 @@ def main(cluster: Path, first: Path, second: Path) -> None:
             "one bit of each Ed25519 signature": [flip(each.identity_signature, 1) for each in receipts],
             "only the Ed25519 halves": [each.identity_signature[:64] for each in receipts],
             "the ML-DSA halves of another job": [
-                a.identity_signature[:64] + b.identity_signature[64:] for a, b in pairs
+                a.identity_signature[:64] + b.identity_signature[64:3373] + a.identity_signature[3373:]
+                for a, b in pairs
             ],
+            "the signatures of another job": [each.identity_signature for each in other.receipts],
             "no signatures of identities": [b""] * len(receipts),
         }
         vectors = vectors[:1]

@@ -21,7 +21,7 @@ from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.job.artifact import binding, encrypt_stream
 from keyquorum_core.job.manifest import ArtifactDigest, peek_manifest
 from keyquorum_core.ledger.tlog_proof import TlogProof
-from keyquorum_core.release.protocol import Leaf, make_window, sign_answer, sign_receipt, window_of
+from keyquorum_core.release.protocol import Leaf, make_window, sign_answer, sign_receipts, window_of
 from keyquorum_gpu_worker.attempt.holding import Holder
 from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -103,7 +103,7 @@ class Site:
         window = make_window(self.committee.cluster, name, number, bytes(32), key.public_key().public_bytes_raw())
         answer = sign_answer(key, job.subject, self.leaf.hash(), name, job.key_id, job.epoch, number, bytes(2000))
         identity = self.committee.nodes[name].keystore.identity()
-        answer = sign_receipt(answer, identity, job.subject, self.leaf.hash())
+        (answer,) = sign_receipts([(answer, job.subject, self.leaf.hash())], identity)
         return pb.Receipt(**asdict(answer.receipt()), window_statement=window.sign(identity))
 
     def connection(self, answering=None):

@@ -32,7 +32,7 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.ciphertext import NONCE_BYTES, SlotKey
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest
-from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer, sign_receipt
+from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer, sign_receipts
 from keyquorum_core.release.slots import SLOT_BYTES, encode_columns
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_gpu_worker.attempt.holding import Holder
@@ -220,7 +220,7 @@ async def forged_outcome(scene, manifest, signer, artifact, worker, end):
         a = sign_answer(
             w.answer_key, m.subject(data), leaf.hash(), name, "key-1", manifest.epoch, w.number, bytes(2000)
         )
-        a = sign_receipt(a, c.nodes[name].identity, m.subject(data), leaf.hash())
+        (a,) = sign_receipts([(a, m.subject(data), leaf.hash())], c.nodes[name].identity)
         receipts.append(pb.Receipt(**asdict(a.receipt()), window_statement=w.statement))
     opening = m.Opening(job, "0" * 32, "0" * 64, 1024, True).sign(signer)
     state = pb.Job(job_id=job, state="completed", owner=manifest.owner, key_id="key-1", epoch=manifest.epoch)

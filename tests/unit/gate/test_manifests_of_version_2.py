@@ -23,7 +23,7 @@ from tests.support.scenes.gate import START, gates, refused, signed
 
 REQUESTS = signed_vectors.load("key-request-job")
 PINNED_REQUEST = "592ddf44628911518cdcfe1fea75c623fcd32c7916a5bebfc332127cbd2f836e"
-PINNED_RECEIPT = "ec6941207493812c5556e16d973fd83c2235e84a18c412d3de05b093f92db739"
+PINNED_RECEIPT = "c39312b45122ee19590ac14929da9154d281b8b6753a15019e45b819f6ffdfd9"
 
 
 @pytest.fixture(scope="module")
@@ -44,8 +44,8 @@ def test_vectors_of_requests(vector):
 
 
 def test_the_signed_bytes_of_a_receipt_are_pinned():
-    message = protocol.receipt_message(Receipt("ch-1", "key-1", 1, 2, b"s" * 32, b""), b"m" * 32, b"l" * 32)
-    assert hashlib.sha256(message).hexdigest() == PINNED_RECEIPT
+    digest = protocol.receipt_digest(Receipt("ch-1", "key-1", 1, 2, b"s" * 32, b""), b"m" * 32, b"l" * 32)
+    assert hashlib.sha256(protocol.receipts_message(digest)).hexdigest() == PINNED_RECEIPT
 
 
 def asked_by_owner(committee, envelope, recipient):
@@ -73,14 +73,37 @@ def test_a_request_for_a_jobs_key_gives_no_key_by_itself(committee):
     refused(committee.nodes["ch-1"], replace(request, manifest=request.presentation), "manifest", Reason.WRONG_JOB)
 
 
+def test_answers_that_are_ready_together_share_one_signature(committee):
+    node = committee.nodes["ch-1"]
+    workers = [committee.worker_request(committee.evidence(RecipientKey.generate(), Identity.generate())) for _ in "ab"]
+    requests = [committee.owner_request(), *workers]
+    leaves = [Leaf.parse(each.leaf) for each in requests]
+    size = committee.ledger.size
+    proven = [
+        replace(each, inclusion=committee.ledger.inclusion(size - 1 - back))
+        for each, back in zip(requests, (0, 2, 1), strict=True)
+    ]
+    to_owner, first, second = node.gate.release_together(proven)
+    assert (to_owner.identity_signature, first.identity_signature) == (b"", second.identity_signature)
+
+    def verify(answer, leaf):
+        subject = bytes.fromhex(leaf.manifest_sha256)
+        protocol.verify_identity_signature(answer.receipt(), node.identity.public, subject, leaf.hash())
+
+    verify(first, leaves[1])
+    verify(second, leaves[2])
+    ceremonies.refused(Reason.SIGNATURE, verify, first, leaves[2])
+
+
 def forged(node, answer, subject, leaf_hash):
     """What the custodian's Ed25519 keys can sign without its consent."""
     window = node.windows.current()
     named = answer.custodian, answer.key_id, answer.epoch, window.number
     receipt = protocol.sign_answer(window.answer_key, subject, leaf_hash, *named, b"invented").receipt()
     classical = Ed25519PrivateKey.from_private_bytes(node.identity.seeds()[0])
-    half = classical.sign(protocol.receipt_message(receipt, subject, leaf_hash))
-    return replace(receipt, identity_signature=half + answer.identity_signature[64:])
+    digest = protocol.receipt_digest(receipt, subject, leaf_hash)
+    half = classical.sign(protocol.receipts_message(digest))
+    return replace(receipt, identity_signature=half + answer.identity_signature[64:-32] + digest)
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,5 @@
 // A custodian's proof that it released its share (release.md, "Windows" and "Answers").
-import { fromHex, transcript, u64 } from "../encoding/bytes.js";
+import { fromHex, sha256, transcript, u64 } from "../encoding/bytes.js";
 import { canonicalJson } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
 import {
@@ -40,11 +40,14 @@ export function verifyReceipt(receipt, window, { subject, leafHash, keyId, epoch
 
 /** An answer key is Ed25519, so only this signature withstands a quantum computer. */
 export function verifyIdentitySignature(receipt, identity, { subject, leafHash }) {
-  const pair = Buffer.from(receipt.identitySignature ?? []);
-  need(pair.length > 0, "SIGNATURE_MISSING", `the receipt of ${receipt.custodian} has no post-quantum signature`);
-  const message = transcript("keyquorum/v1/receipt", answerMessage(receipt, subject, leafHash));
-  const verifies = ed25519Verifies(identity.ed25519, message, pair.subarray(0, 64))
-    && mlDsaVerifies(identity.mlDsa, message, pair.subarray(64));
+  const given = Buffer.from(receipt.identitySignature ?? []).subarray(0, 3373 + 64 * 32);
+  need(given.length > 0, "SIGNATURE_MISSING", `the receipt of ${receipt.custodian} has no post-quantum signature`);
+  const digests = given.subarray(3373);
+  const isListed = (digests.toString("hex").match(/.{64}/g) ?? []).includes(sha256(answerMessage(receipt, subject, leafHash)));
+  need(isListed, "SIGNATURE", `the identity of ${receipt.custodian} has signed other receipts`);
+  const message = transcript("keyquorum/v1/receipts", digests);
+  const verifies = ed25519Verifies(identity.ed25519, message, given.subarray(0, 64))
+    && mlDsaVerifies(identity.mlDsa, message, given.subarray(64, 3373));
   need(verifies, "SIGNATURE", `the identity of ${receipt.custodian} has not signed this receipt`);
 }
 

@@ -507,7 +507,7 @@ class _Record:
 
 def _receipt(arrival: Arrival, *, with_identity: bool) -> ReceiptRecord:
     share = arrival.answer.share
-    further = share.identity_signature[: protocol.IDENTITY_SIGNATURE] if with_identity else b""
+    further = share.identity_signature[: protocol.MAX_IDENTITY_SIGNATURE] if with_identity else b""
     return ReceiptRecord(
         custodian=arrival.custodian,
         key_id=share.key_id[:64],
