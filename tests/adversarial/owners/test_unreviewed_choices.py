@@ -78,7 +78,7 @@ def test_every_member_of_a_manifest_is_covered_or_has_a_reason():
     members, options, covered = ({each.name for each in fields(kind)} for kind in (Manifest, JobOptions, JobCode))
     assert members - covered == NOT_COVERED.keys() - options
     assert covered <= members
-    assert NOT_COVERED.keys() & options == {"sealed_key", "apart", "folder_of", "delegate", "no_review"}
+    assert NOT_COVERED.keys() & options == {"sealed_key", "apart", "folder_of", "delegate", "no_review", "version"}
     assert all(NOT_COVERED.values())
 
 

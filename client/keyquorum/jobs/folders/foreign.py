@@ -56,10 +56,10 @@ def read_foreign_folder(path: Path) -> JobFolder:
 
 def require_files(path: Path, manifest: Manifest) -> None:
     """Raises :class:`RefusedError` (``DIGEST``, ``GRANT``) unless another party's folder has the manifest's files."""
+    code = code_of(read_foreign_folder(path))
     if manifest.options.private:
         step = "Ask the owner to pack the job without `private = true`."
         raise RefusedError(Reason.DIGEST, "the packed job does not show its files", next_step=step)
-    code = code_of(read_foreign_folder(path))
     signed = JobCode.of(replace(manifest, options=replace(manifest.options, pins=code.options.pins)))
     if other := set(code.subjects) ^ set(signed.subjects):
         names = ", ".join(sorted({each.name for each in other}))[:400]
