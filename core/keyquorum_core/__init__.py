@@ -20,6 +20,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``revocations``: the list of jobs, identities and hardware that the operators revoked
 - ``subjects``: the forms in which people name what they revoke
 - ``workloads``: tokens of workloads, and their issuers
+- ``channel``: the keys and records of a channel to a running job or service
 - ``drill_report``: signed reports of drills
 - ``attestation``: verifies the evidence of workers
 - ``backup``: encrypted backups of custodians

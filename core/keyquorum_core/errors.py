@@ -129,6 +129,10 @@ class Reason(StrEnum):
     LEDGER_UNWITNESSED = "LEDGER_UNWITNESSED"  # too few custodians or witnesses have cosigned the ledger
 
 
+_LASTING: Final = frozenset({Reason.JOB_FAILED, Reason.NOT_FOUND, Reason.SANDBOX, Reason.UNSUPPORTED})
+"""No wait ends these, even in an :class:`UnavailableError`."""
+
+
 class KeyquorumError(Exception):
     """The base class of all errors that keyquorum packages raise on purpose.
 
@@ -174,9 +178,14 @@ class KeyquorumError(Exception):
 
     @property
     def retry_after(self) -> int:
-        """The seconds after which a busy service wants to be asked again. 0 if it did not say."""
+        """The seconds after which a busy service wants to be asked again, or a quota has room. 0 if unknown."""
         said = self.details.get(RETRY_AFTER, "")
         return int(said) if said.isascii() and said.isdigit() and len(said) <= 6 else 0
+
+    @property
+    def retryable(self) -> bool:
+        """Whether the same call can succeed later, with no change by its caller. See also :attr:`retry_after`."""
+        return self.retry_after > 0 or (isinstance(self, UnavailableError) and self.reason not in _LASTING)
 
     def for_people(self) -> str:
         """The error as text for a terminal: the message, then each other field that is not empty on its own line.
@@ -198,6 +207,8 @@ class KeyquorumError(Exception):
             "actual": self.actual,
             "next_step": self.next_step,
             "details": self.details,
+            "retryable": self.retryable,
+            "retry_after": self.retry_after,
         }
 
 

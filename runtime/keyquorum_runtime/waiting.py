@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Coroutine, Iterable
+from typing import Any, Final, TypeVar
 
-__all__ = ["end_tasks", "set_within"]
+__all__ = ["end_tasks", "set_within", "to_the_end"]
 
 _CANCEL_AGAIN_SECONDS: Final = 2.0
+
+T = TypeVar("T")
 
 
 async def set_within(event: asyncio.Event, seconds: float | None) -> bool:
@@ -20,6 +22,13 @@ async def set_within(event: asyncio.Event, seconds: float | None) -> bool:
             return await event.wait()
     except TimeoutError:
         return False
+
+
+async def to_the_end(work: Coroutine[Any, Any, T]) -> T:
+    """Await ``work``. If the caller is cancelled, the work goes on, and its error is ignored."""
+    task = asyncio.create_task(work)
+    task.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return await asyncio.shield(task)
 
 
 async def end_tasks(tasks: Iterable[asyncio.Task[object]]) -> None:

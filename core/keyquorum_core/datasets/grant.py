@@ -32,6 +32,7 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.times import moment
@@ -222,6 +223,9 @@ class Grant(JsonRecord, SignedRecord):
         if (self.outputs or self.review_outputs) and manifest.options.egress:
             asked = ", ".join(manifest.options.egress)
             raise self._refusal(Reason.GRANT, "limits the outputs, so it allows no connections", "no egress", asked)
+        # The grantee could send code and questions that the data's owner has never seen.
+        if CHANNEL in manifest.options.egress:
+            raise self._refusal(Reason.GRANT, "allows no executor: no grant covers calls to a running job")
         # The host sees the sizes and times of the packets between ranks, and a job can choose them.
         if manifest.options.nodes > self.most_nodes:
             raise self._refusal(Reason.GRANT, "allows fewer machines", self.most_nodes, manifest.options.nodes)

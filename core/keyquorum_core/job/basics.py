@@ -10,6 +10,7 @@ from keyquorum_core.encoding.members import Kind, text, texts
 
 __all__ = [
     "ANYWHERE",
+    "CHANNEL",
     "DATA_PURPOSE",
     "DESTINATION",
     "EGRESS",
@@ -29,6 +30,8 @@ MAX_NODES: Final = 64
 
 ANYWHERE: Final = "*"
 """The ``egress`` of every service: it has its machine's network. Policies, grants and the ledger see this."""
+CHANNEL: Final = "channel.keyquorum.invalid:1"
+"""The ``egress`` of a job that its owner can call while it runs (docs/spec/channel.md)."""
 _HOST: Final = text(r"(?=.{1,253}:)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}:[1-9][0-9]{0,4}")
 DESTINATION: Final = Kind(
     "names with a port, such as api.example.com:443",

@@ -14,7 +14,7 @@ from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.encoding.members import Bool, Kind, binary, check_members, integer, table, text, texts, write_given
 from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.basics import ANYWHERE, DESTINATION, EGRESS, MAX_DATA_SETS, MAX_NODES
+from keyquorum_core.job.basics import ANYWHERE, CHANNEL, DESTINATION, EGRESS, MAX_DATA_SETS, MAX_NODES
 from keyquorum_core.job.service import SERVICE, Service
 
 __all__ = ["DESTINATION", "EGRESS", "MANIFEST_FORMATS", "MAX_DATA_SETS", "MAX_NODES", "JobOptions"]
@@ -120,7 +120,14 @@ class JobOptions:
         return tuple(sorted(set(self.data.values())))
 
     @property
+    def has_channel(self) -> bool:
+        """Whether the job or service can be called while it runs."""
+        return CHANNEL in self.egress or bool(self.service and self.service.port)
+
+    @property
     def needs(self) -> frozenset[str]:
         """The features that a worker must have: the options that it must act on, its Python and its processor."""
         options = {_ONLY_READ.get(name, name) for name in write_given(self)}
+        if CHANNEL in self.egress:
+            options.add("channel")
         return frozenset({*options, self.packages, self.architecture} - {"", "architecture"})

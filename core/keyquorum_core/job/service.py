@@ -20,7 +20,7 @@ from keyquorum_core.encoding.members import (
     texts,
 )
 from keyquorum_core.encoding.names import PRINCIPAL
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.basics import ANYWHERE
 
 __all__ = [
@@ -84,9 +84,14 @@ class Service:
     """The time from SIGTERM to SIGKILL."""
     listed: Annotated[bool, optional(TRUE, False)] = False
     """Whether the service runs only while the ledger lists it (:mod:`keyquorum_core.changes.owners`)."""
+    port: Annotated[int, optional(integer(1, 65535), 0)] = 0
+    """The port on loopback to which the agent leads each channel. With 0, the service has no channel."""
 
     def __post_init__(self) -> None:
         check_members(self, "service")
+        # Any program of the machine could then answer in the name of the service.
+        if self.port and self.shared:
+            raise MalformedError(Reason.MALFORMED, "a service with a `port` cannot be `shared`")
 
     def require_machine(self, registers: Mapping[str, str]) -> None:
         """Raises :class:`RefusedError` (``MEASUREMENT``), which names the differences to the most similar machine."""

@@ -20,7 +20,7 @@ from keyquorum_core.causes import by_custodian, grouped
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combination, Combiner, DerivedKey, decode_contributions
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job import candidates as job_candidates
 from keyquorum_core.job import ranks as job_ranks
 from keyquorum_core.ledger.tlog_proof import TlogProof
@@ -356,6 +356,16 @@ class Answers:
         silent = set(self._quorum.ids) - set(self.answered) - set(self.refused) - set(self.rejected)
         return bool(silent) or any(error.reason in MAY_PASS for error in errors)
 
+    def _retry_after(self) -> int:
+        """The seconds until those who answered, and those who named a time, are a quorum. 0 if they never are."""
+        waits = {name: error.retry_after for name, error in self.refused.items() if error.retry_after}
+        ready = set(self.answered) - set(self.blamed)
+        for name in sorted(waits, key=waits.__getitem__):
+            ready.add(name)
+            if self._quorum.is_qualified(ready):
+                return waits[name]
+        return 0
+
     def failure(self) -> KeyquorumError:
         """The error that says why there is no key, with the reason of each custodian that did not contribute.
 
@@ -366,10 +376,13 @@ class Answers:
         missing.update(self.rejected)
         for name in self.answered:
             missing.pop(name, None)
-        details = {name: "no answer" if error is None else in_words(error) for name, error in missing.items()}
+        refusals = {name: "no answer" if error is None else in_words(error) for name, error in missing.items()}
         for name, why in self._wrong().items():
-            details[name] = f"{Reason.BLAME}: {why}"
+            refusals[name] = f"{Reason.BLAME}: {why}"
+        details = dict(refusals)
         step = next_step(self._quorum, missing, set(self.answered) - set(self.blamed))
+        if wait := self._retry_after():
+            details[RETRY_AFTER] = str(wait)
         reasons = {None if error is None else error.reason for error in missing.values()}
         first = next((error for error in missing.values() if error is not None), None)
         if len(reasons) == 1 and first is not None and first.reason not in _NOT_ASKED and not self.answered:
@@ -405,12 +418,12 @@ class Answers:
             stated = "; ".join(f"{name}: {terms.words()}" for name, terms in sorted(self._stated.items()))
             missing_words = f"no quorum states the same lease ({stated}), and the coordinator sent no certificate"
         contradicted, expected = self._quorum.is_qualified(self.answered), self._quorum.words()
-        message = f"no quorum of custodians gave {self.WHAT}: " + (by_custodian(details) or missing_words)
+        message = f"no quorum of custodians gave {self.WHAT}: " + (by_custodian(refusals) or missing_words)
         # The data's epoch can need other custodians than the job's. Then no one has lied.
         if contradicted and not self.blamed and self.parts is not None and self.parts.missing:
             expected = "also a quorum of the custodians of the data's epoch"
             if missing:
-                contradicted, message = False, f"{missing_words}: {by_custodian(details)}"
+                contradicted, message = False, f"{missing_words}: {by_custodian(refusals)}"
                 details["check"] = PARTS_CHECK
             else:
                 step = (

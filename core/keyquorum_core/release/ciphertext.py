@@ -97,7 +97,7 @@ class Header(NamedTuple):
                 Reason.UNKNOWN_KEY,
                 "the ciphertext was made with another key, owner, name, classification or export class",
                 expected=f"key {scope.key_id}, {scope.owner}, name {scope.name}, {scope.classification}",
-                next_step="Decrypt with the same values that encrypted it.",
+                next_step="Decrypt with the same values that encrypted it. A gateway's name is that of its key.",
             )
 
 

@@ -45,9 +45,13 @@ class DescribeClusterResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     LEDGER_FIELD_NUMBER: _builtins.int
     COLLATERAL_WARNINGS_FIELD_NUMBER: _builtins.int
+    QUOTA_FIELD_NUMBER: _builtins.int
+    CHANNELS_PORT_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
     """DSSE envelope of the roster. Callers compare it with the one that they have pinned."""
     version: _builtins.str
+    channels_port: _builtins.int
+    """The port of `channels_listen`, or 0 if there is none. Absent if the coordinator has no channels at all."""
     @_builtins.property
     def custodians(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustodianHealth]: ...
     @_builtins.property
@@ -58,6 +62,10 @@ class DescribeClusterResponse(_message.Message):
     def collateral_warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The vendors' files that are missing or expire soon, and what that stops."""
 
+    @_builtins.property
+    def quota(self) -> Global___QuotaUse:
+        """For an owner: its quota. Absent in earlier releases, and while too few custodians have reported theirs."""
+
     def __init__(
         self,
         *,
@@ -66,14 +74,96 @@ class DescribeClusterResponse(_message.Message):
         version: _builtins.str = ...,
         ledger: Global___LedgerStatus | None = ...,
         collateral_warnings: _abc.Iterable[_builtins.str] | None = ...,
+        quota: Global___QuotaUse | None = ...,
+        channels_port: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["ledger", b"ledger"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_channels_port", b"_channels_port", "channels_port", b"channels_port", "ledger", b"ledger", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "ledger", b"ledger", "roster", b"roster", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_channels_port", b"_channels_port", "channels_port", b"channels_port", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "ledger", b"ledger", "quota", b"quota", "roster", b"roster", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__channels_port: _TypeAlias = _typing.Literal["channels_port"]  # noqa: Y015
+    _WhichOneofArgType__channels_port: _TypeAlias = _typing.Literal["_channels_port", b"_channels_port"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__channels_port) -> _WhichOneofReturnType__channels_port | None: ...
+
+Global___DescribeClusterResponse: _TypeAlias = DescribeClusterResponse  # noqa: Y015
+
+@_typing.final
+class QuotaUse(_message.Message):
+    """An owner's releases in the last hour, as the quorum with the most room for it has reported them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OWNER_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    USED_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
+    limit: _builtins.int
+    used: _builtins.int
+    """0 while it is less than half of the limit."""
+    def __init__(
+        self,
+        *,
+        owner: _builtins.str = ...,
+        limit: _builtins.int = ...,
+        used: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "owner", b"owner", "used", b"used"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___DescribeClusterResponse: _TypeAlias = DescribeClusterResponse  # noqa: Y015
+Global___QuotaUse: _TypeAlias = QuotaUse  # noqa: Y015
+
+@_typing.final
+class StockRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    SCOPE_FIELD_NUMBER: _builtins.int
+    STOCK_FIELD_NUMBER: _builtins.int
+    key_id: _builtins.str
+    name: _builtins.str
+    scope: _builtins.bytes
+    """The digest of the scope: 32 bytes."""
+    stock: _builtins.bytes
+    """DSSE envelope that replaces the copy. Empty to get the copy."""
+    def __init__(
+        self,
+        *,
+        key_id: _builtins.str = ...,
+        name: _builtins.str = ...,
+        scope: _builtins.bytes = ...,
+        stock: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key_id", b"key_id", "name", b"name", "scope", b"scope", "stock", b"stock"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StockRequest: _TypeAlias = StockRequest  # noqa: Y015
+
+@_typing.final
+class StockResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STOCK_FIELD_NUMBER: _builtins.int
+    stock: _builtins.bytes
+    """Empty if there is no copy, or if the request had one."""
+    def __init__(
+        self,
+        *,
+        stock: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["stock", b"stock"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StockResponse: _TypeAlias = StockResponse  # noqa: Y015
 
 @_typing.final
 class ClusterStatusRequest(_message.Message):
@@ -179,6 +269,7 @@ class ClusterStatusResponse(_message.Message):
     REFUSES_CLASSIFICATIONS_FIELD_NUMBER: _builtins.int
     DELEGATION_ENDS_FIELD_NUMBER: _builtins.int
     BACKUP_AT_FIELD_NUMBER: _builtins.int
+    QUOTAS_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
     """DSSE envelope of the roster. Callers compare it with the one that they have pinned."""
     version: _builtins.str
@@ -244,6 +335,10 @@ class ClusterStatusResponse(_message.Message):
     def delegation_ends(self) -> _containers.RepeatedCompositeFieldContainer[_custodian_pb2.End]:
         """The ends of the delegations that the caller may know of, the earliest first."""
 
+    @_builtins.property
+    def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___QuotaUse]:
+        """The owners that have used at least half of their quota. An owner gets only its own."""
+
     def __init__(
         self,
         *,
@@ -267,10 +362,11 @@ class ClusterStatusResponse(_message.Message):
         refuses_classifications: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         delegation_ends: _abc.Iterable[_custodian_pb2.End] | None = ...,
         backup_at: _builtins.int | None = ...,
+        quotas: _abc.Iterable[Global___QuotaUse] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "quotas", b"quotas", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_at: _TypeAlias = _typing.Literal["backup_at"]  # noqa: Y015
     _WhichOneofArgType__backup_at: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at"]  # noqa: Y015
@@ -1104,6 +1200,8 @@ class SubmitRequest(_message.Message):
     PRIORITY_FIELD_NUMBER: _builtins.int
     SEALED_NAME_FIELD_NUMBER: _builtins.int
     ONLY_IF_ACTIVE_FIELD_NUMBER: _builtins.int
+    IDEMPOTENCY_TAG_FIELD_NUMBER: _builtins.int
+    IDEMPOTENCY_MAC_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     priority: _builtins.int
     """From -100 to 100. Among the jobs of one owner, those with a higher priority run first."""
@@ -1111,6 +1209,11 @@ class SubmitRequest(_message.Message):
     """Empty, or the job's name, encrypted so that only its sender can read it (docs/spec/manifest.md)."""
     only_if_active: _builtins.bool
     """Take no new job if its epoch is retired. The owner has not heard from the custodians yet which one is the newest."""
+    idempotency_tag: _builtins.bytes
+    """Both empty, or 32 bytes each (docs/spec/manifest.md). Of an owner's jobs with one tag, only one is committed. That
+    cancels the others. Afterwards, Submit and Commit fail with EXISTS.
+    """
+    idempotency_mac: _builtins.bytes
     def __init__(
         self,
         *,
@@ -1118,10 +1221,12 @@ class SubmitRequest(_message.Message):
         priority: _builtins.int = ...,
         sealed_name: _builtins.bytes = ...,
         only_if_active: _builtins.bool = ...,
+        idempotency_tag: _builtins.bytes = ...,
+        idempotency_mac: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest", "only_if_active", b"only_if_active", "priority", b"priority", "sealed_name", b"sealed_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["idempotency_mac", b"idempotency_mac", "idempotency_tag", b"idempotency_tag", "manifest", b"manifest", "only_if_active", b"only_if_active", "priority", b"priority", "sealed_name", b"sealed_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1148,6 +1253,7 @@ class Job(_message.Message):
     PRIORITY_FIELD_NUMBER: _builtins.int
     CHECKPOINTS_FIELD_NUMBER: _builtins.int
     SEALED_NAME_FIELD_NUMBER: _builtins.int
+    IDEMPOTENCY_MAC_FIELD_NUMBER: _builtins.int
     RANK_FIELD_NUMBER: _builtins.int
     SEAT_FIELD_NUMBER: _builtins.int
     SMALL_BYTES_FIELD_NUMBER: _builtins.int
@@ -1173,6 +1279,7 @@ class Job(_message.Message):
     priority: _builtins.int
     sealed_name: _builtins.bytes
     """As in SubmitRequest."""
+    idempotency_mac: _builtins.bytes
     rank: _builtins.int
     """Only for the workers of a job on several machines (docs/spec/ranks.md). `seat` is random, and names this rank of
     this attempt in the worker's later calls.
@@ -1216,6 +1323,7 @@ class Job(_message.Message):
         priority: _builtins.int = ...,
         checkpoints: Global___Checkpoints | None = ...,
         sealed_name: _builtins.bytes = ...,
+        idempotency_mac: _builtins.bytes = ...,
         rank: _builtins.int = ...,
         seat: _builtins.str = ...,
         small_bytes: _builtins.int = ...,
@@ -1224,7 +1332,7 @@ class Job(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoints", b"checkpoints", "error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bundle", b"bundle", "certificate", b"certificate", "checkpoints", b"checkpoints", "created_at", b"created_at", "epoch", b"epoch", "error", b"error", "job_id", b"job_id", "key_id", b"key_id", "manifest", b"manifest", "opening", b"opening", "owner", b"owner", "priority", b"priority", "rank", b"rank", "rosters", b"rosters", "sealed_name", b"sealed_name", "seat", b"seat", "small_bytes", b"small_bytes", "state", b"state", "updated_at", b"updated_at", "waits_for", b"waits_for", "window_statements", b"window_statements", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bundle", b"bundle", "certificate", b"certificate", "checkpoints", b"checkpoints", "created_at", b"created_at", "epoch", b"epoch", "error", b"error", "idempotency_mac", b"idempotency_mac", "job_id", b"job_id", "key_id", b"key_id", "manifest", b"manifest", "opening", b"opening", "owner", b"owner", "priority", b"priority", "rank", b"rank", "rosters", b"rosters", "sealed_name", b"sealed_name", "seat", b"seat", "small_bytes", b"small_bytes", "state", b"state", "updated_at", b"updated_at", "waits_for", b"waits_for", "window_statements", b"window_statements", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1652,21 +1760,25 @@ class ListJobsRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     PAGED_FIELD_NUMBER: _builtins.int
+    IDEMPOTENCY_TAG_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     after: _builtins.str
     """The id of the last job of the previous page."""
     paged: _builtins.bool
     """Whether the caller asks again if `more` is set. Pages are then kept small."""
+    idempotency_tag: _builtins.bytes
+    """List only the job that has this tag: the committed one, or else the oldest one that has not ended."""
     def __init__(
         self,
         *,
         limit: _builtins.int = ...,
         after: _builtins.str = ...,
         paged: _builtins.bool = ...,
+        idempotency_tag: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "limit", b"limit", "paged", b"paged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "idempotency_tag", b"idempotency_tag", "limit", b"limit", "paged", b"paged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1678,8 +1790,11 @@ class ListJobsResponse(_message.Message):
 
     JOBS_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
+    IDEMPOTENCY_TAG_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
     """Absent in earlier releases, which ignore `after`."""
+    idempotency_tag: _builtins.bytes
+    """As in the request. Empty in earlier releases, which ignore it."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]: ...
     def __init__(
@@ -1687,10 +1802,11 @@ class ListJobsResponse(_message.Message):
         *,
         jobs: _abc.Iterable[Global___Job] | None = ...,
         more: _builtins.bool | None = ...,
+        idempotency_tag: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_more", b"_more", "more", b"more"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_more", b"_more", "jobs", b"jobs", "more", b"more"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_more", b"_more", "idempotency_tag", b"idempotency_tag", "jobs", b"jobs", "more", b"more"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__more: _TypeAlias = _typing.Literal["more"]  # noqa: Y015
     _WhichOneofArgType__more: _TypeAlias = _typing.Literal["_more", b"_more"]  # noqa: Y015
@@ -2704,19 +2820,23 @@ class ReportResponse(_message.Message):
 
     PROCEED_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
+    PAUSE_SECONDS_FIELD_NUMBER: _builtins.int
     proceed: _builtins.bool
     """False if the job was cancelled or given to another worker. The worker must then stop and delete its data."""
     cancelled: _builtins.bool
     """With `proceed`: the owner cancelled the job. The worker ends its program, and delivers log and output."""
+    pause_seconds: _builtins.int
+    """If this is more than the worker's own pause, it may wait so long before a report that says nothing new."""
     def __init__(
         self,
         *,
         proceed: _builtins.bool = ...,
         cancelled: _builtins.bool = ...,
+        pause_seconds: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "proceed", b"proceed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "pause_seconds", b"pause_seconds", "proceed", b"proceed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

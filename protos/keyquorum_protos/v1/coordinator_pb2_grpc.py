@@ -280,7 +280,7 @@ class Cluster(object):
 
 class KeysStub(object):
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
-    Derive, and operator for all others.
+    Derive and Stock, and operator for all others.
     """
 
     def __init__(self, channel):
@@ -324,11 +324,16 @@ class KeysStub(object):
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DeriveRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AnswerEvent.FromString,
                 _registered_method=True)
+        self.Stock = channel.unary_unary(
+                '/keyquorum.v1.Keys/Stock',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.StockRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.StockResponse.FromString,
+                _registered_method=True)
 
 
 class KeysServicer(object):
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
-    Derive, and operator for all others.
+    Derive and Stock, and operator for all others.
     """
 
     def RunCeremony(self, request, context):
@@ -382,6 +387,13 @@ class KeysServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Stock(self, request, context):
+        """Keeps the caller's copy of a stock of slots, or returns it (docs/spec/small-ciphertext.md). Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_KeysServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -420,6 +432,11 @@ def add_KeysServicer_to_server(servicer, server):
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DeriveRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AnswerEvent.SerializeToString,
             ),
+            'Stock': grpc.unary_unary_rpc_method_handler(
+                    servicer.Stock,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.StockRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.StockResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'keyquorum.v1.Keys', rpc_method_handlers)
@@ -430,7 +447,7 @@ def add_KeysServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Keys(object):
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
-    Derive, and operator for all others.
+    Derive and Stock, and operator for all others.
     """
 
     @staticmethod
@@ -612,6 +629,33 @@ class Keys(object):
             '/keyquorum.v1.Keys/Derive',
             keyquorum__protos_dot_v1_dot_coordinator__pb2.DeriveRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.AnswerEvent.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Stock(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Keys/Stock',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.StockRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.StockResponse.FromString,
             options,
             channel_credentials,
             insecure,

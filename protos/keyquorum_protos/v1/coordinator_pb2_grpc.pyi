@@ -113,7 +113,7 @@ def add_ClusterServicer_to_server(servicer: ClusterServicer, server: _typing.Uni
 
 class KeysStub:
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
-    Derive, and operator for all others.
+    Derive and Stock, and operator for all others.
     """
 
     @_typing.overload
@@ -138,11 +138,13 @@ class KeysStub:
     """Asks the custodians for a key for the caller's own data, like Jobs.Open for the key of a job. Later requests for
     the same key give the same key again.
     """
+    Stock: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.StockRequest, _coordinator_pb2.StockResponse]
+    """Keeps the caller's copy of a stock of slots, or returns it (docs/spec/small-ciphertext.md). Idempotent."""
 
 @_typing.type_check_only
 class KeysAsyncStub(KeysStub):
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
-    Derive, and operator for all others.
+    Derive and Stock, and operator for all others.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -164,10 +166,12 @@ class KeysAsyncStub(KeysStub):
     """Asks the custodians for a key for the caller's own data, like Jobs.Open for the key of a job. Later requests for
     the same key give the same key again.
     """
+    Stock: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.StockRequest, _coordinator_pb2.StockResponse]  # type: ignore[assignment]
+    """Keeps the caller's copy of a stock of slots, or returns it (docs/spec/small-ciphertext.md). Idempotent."""
 
 class KeysServicer(metaclass=_abc_1.ABCMeta):
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
-    Derive, and operator for all others.
+    Derive and Stock, and operator for all others.
     """
 
     @_abc_1.abstractmethod
@@ -229,6 +233,14 @@ class KeysServicer(metaclass=_abc_1.ABCMeta):
         """Asks the custodians for a key for the caller's own data, like Jobs.Open for the key of a job. Later requests for
         the same key give the same key again.
         """
+
+    @_abc_1.abstractmethod
+    def Stock(
+        self,
+        request: _coordinator_pb2.StockRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.StockResponse, _abc.Awaitable[_coordinator_pb2.StockResponse]]:
+        """Keeps the caller's copy of a stock of slots, or returns it (docs/spec/small-ciphertext.md). Idempotent."""
 
 def add_KeysServicer_to_server(servicer: KeysServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

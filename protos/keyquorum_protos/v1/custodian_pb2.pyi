@@ -505,16 +505,20 @@ class DescribeRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     KEYS_DIGEST_FIELD_NUMBER: _builtins.int
+    WITH_BUSY_OWNERS_FIELD_NUMBER: _builtins.int
     keys_digest: _builtins.str
     """The keys_digest of an earlier answer. If it has not changed, the answer leaves out the keys."""
+    with_busy_owners: _builtins.bool
+    """Asks for busy_owners. A coordinator of an earlier release would pass them on to every owner, with the description."""
     def __init__(
         self,
         *,
         keys_digest: _builtins.str = ...,
+        with_busy_owners: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys_digest", b"keys_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys_digest", b"keys_digest", "with_busy_owners", b"with_busy_owners"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -560,6 +564,8 @@ class DescribeResponse(_message.Message):
     POLICY_VERSION_FIELD_NUMBER: _builtins.int
     POLICY_DIGEST_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    RELEASES_PER_OWNER_PER_HOUR_FIELD_NUMBER: _builtins.int
+    BUSY_OWNERS_FIELD_NUMBER: _builtins.int
     custodian: _builtins.str
     jurisdiction: _builtins.str
     cluster: _builtins.str
@@ -615,6 +621,8 @@ class DescribeResponse(_message.Message):
     policy_version: _builtins.int
     """The last policy bundle that it accepted: its version, and the SHA-256 of its payload. 0 and empty without one."""
     policy_digest: _builtins.str
+    releases_per_owner_per_hour: _builtins.int
+    """Its limit for each owner. 0 in earlier releases."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyEpoch]: ...
     @_builtins.property
@@ -648,6 +656,12 @@ class DescribeResponse(_message.Message):
     @_builtins.property
     def backup(self) -> Global___NewestBackup:
         """Absent in earlier releases."""
+
+    @_builtins.property
+    def busy_owners(self) -> _containers.RepeatedCompositeFieldContainer[Global___BusyOwner]:
+        """The releases in the last hour of the owners that have used at least half of that: the 256 with the most. Only for
+        the coordinator: a status has no names of other owners.
+        """
 
     def __init__(
         self,
@@ -688,14 +702,38 @@ class DescribeResponse(_message.Message):
         policy_version: _builtins.int = ...,
         policy_digest: _builtins.str = ...,
         backup: Global___NewestBackup | None = ...,
+        releases_per_owner_per_hour: _builtins.int = ...,
+        busy_owners: _abc.Iterable[Global___BusyOwner] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "busy_owners", b"busy_owners", "card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "releases_per_owner_per_hour", b"releases_per_owner_per_hour", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015
+
+@_typing.final
+class BusyOwner(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OWNER_FIELD_NUMBER: _builtins.int
+    RELEASES_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
+    releases: _builtins.int
+    def __init__(
+        self,
+        *,
+        owner: _builtins.str = ...,
+        releases: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["owner", b"owner", "releases", b"releases"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BusyOwner: _TypeAlias = BusyOwner  # noqa: Y015
 
 @_typing.final
 class NewestBackup(_message.Message):

@@ -196,12 +196,16 @@ class Dependent(_message.Message):
     KEEP_UNTIL_FIELD_NUMBER: _builtins.int
     DATA_SETS_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
+    SECRETS_FIELD_NUMBER: _builtins.int
+    KNOWN_NAMES_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     epoch: _builtins.int
     owner: _builtins.str
     files: _builtins.int
     keep_until: _builtins.int
     """The owner asks not to erase the epoch before this time, in Unix seconds. 0 if it named none."""
+    secrets: _builtins.int
+    """How many of the files are names of small secrets. 0 in earlier releases."""
     @_builtins.property
     def data_sets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only from a coordinator: the names of the first 20 of these files that are data sets in its store."""
@@ -209,6 +213,12 @@ class Dependent(_message.Message):
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only from a coordinator: the name of each service among these files."""
+
+    @_builtins.property
+    def known_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only from a coordinator, for a request with a key, and in the owner's first row with secrets: the first 256 names
+        under which the owner has left stocks for any epoch of this key.
+        """
 
     def __init__(
         self,
@@ -220,10 +230,12 @@ class Dependent(_message.Message):
         keep_until: _builtins.int = ...,
         data_sets: _abc.Iterable[_builtins.str] | None = ...,
         services: _abc.Iterable[_builtins.str] | None = ...,
+        secrets: _builtins.int = ...,
+        known_names: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_sets", b"data_sets", "epoch", b"epoch", "files", b"files", "keep_until", b"keep_until", "key_id", b"key_id", "owner", b"owner", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_sets", b"data_sets", "epoch", b"epoch", "files", b"files", "keep_until", b"keep_until", "key_id", b"key_id", "known_names", b"known_names", "owner", b"owner", "secrets", b"secrets", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,4 +4,5 @@
 - ``blocks``: moves a large artifact directly to or from the store
 - ``transfer``: uploads and downloads ciphertext
 - ``answers``: reads the custodians' answers that the coordinator passes on
+- ``channel``: one end of an attested channel
 """

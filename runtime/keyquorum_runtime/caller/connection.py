@@ -53,6 +53,10 @@ class CoordinatorConnection(ABC):
         """Note that the coordinator has answered."""
         self._tls.reached()
 
+    def own_channel(self) -> grpc.aio.Channel:
+        """A channel with a new connection, which may reach another coordinator at this address."""
+        return self._tls.own_channel()
+
     def store_url(self, url: str) -> str:
         """A signed URL without a host means the host at which this caller reaches the coordinator."""
         from keyquorum_runtime.blocks.layout import SAME_HOST

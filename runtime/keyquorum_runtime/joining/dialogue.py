@@ -82,10 +82,13 @@ def ask_for_words(prompt: str, whose: str) -> str:
     return typed
 
 
-def wait_for(missing: Callable[[], str]) -> None:
-    """Calls ``missing`` until it returns an empty text, and shows each new text. An outage does not end the wait."""
+def wait_for(missing: Callable[[], str], seconds: float = float("inf")) -> None:
+    """Calls ``missing`` until it returns an empty text, or for ``seconds``. Shows each new text.
+
+    An outage does not end the wait."""
     said = ""
-    while True:
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
         try:
             text = missing()
         except KeyquorumError as error:

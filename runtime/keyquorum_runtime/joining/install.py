@@ -45,7 +45,10 @@ def lacking(register: Register, own: JoinRequest) -> str:
             " or join in a new folder"
         )
     if register.members().get(str(own), own.digest) != own.digest:
-        return f"the operators have admitted ANOTHER {own}. Call them, or join with another name"
+        return (
+            f"the operators have admitted ANOTHER {own}. If you replace it, read them your words, and keep waiting."
+            " Otherwise call them, or join with another name"
+        )
     if own not in register.admitted() or register.accepted[MEMBERS] not in register.in_force(int(time.time())):
         return f"the operators have not admitted {own}"
     if own.role in ("custodian", "operator") and not names_keys_of(register.roster, own):

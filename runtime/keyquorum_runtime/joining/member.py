@@ -6,12 +6,14 @@ import hashlib
 import secrets
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from keyquorum_core.encoding.names import PRINCIPAL, check
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.joining.documents import Document
 from keyquorum_core.joining.link import Link
-from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.joining.request import DRILL_OWNER, JoinRequest
 from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.memory import JoiningStore
@@ -120,3 +122,23 @@ class Member:
         """The verified documents after this member's last look at the board. ``installed`` is the roster that it
         uses."""
         return self.memory.learn(self.shown, installed=installed)
+
+    def sees(self, document: Document) -> bool:
+        """Whether the last look has shown this document, with any signatures."""
+        if document.envelope in self.shown:
+            return True
+        for item in self.shown:
+            with suppress(KeyquorumError):
+                if peek_item(item).digest == document.digest:
+                    return True
+        return False
+
+    def restore(self, item: bytes) -> bool:
+        """Posts an item that the board lacks. Returns False if it is outdated, or if the board has no room for it."""
+        try:
+            self.board.post(item)
+        except KeyquorumError as error:
+            if not isinstance(error, StateError) and error.reason not in (Reason.QUOTA, Reason.TOO_LARGE):
+                raise
+            return False
+        return True

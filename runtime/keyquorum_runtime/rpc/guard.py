@@ -11,7 +11,7 @@ import asyncio
 import inspect
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -107,7 +107,8 @@ class Guard(grpc.aio.ServerInterceptor):
     ``observe(method, reason)`` is called after each call, with an empty reason if it succeeded. ``report(method,
     reference, exception)`` is called for unexpected exceptions. ``admit`` can refuse a caller by raising an error.
     ``acting(peer, name, method)`` returns the caller as services see it, if it wants to act for the owner ``name``.
-    Both are asked again during a stream, ``acting`` with ``is_open=True``.
+    Both are asked again during a stream, ``acting`` with ``is_open=True``. Of the methods with streams in both
+    directions, this holds for those in ``watched``.
     """
 
     def __init__(
@@ -119,7 +120,9 @@ class Guard(grpc.aio.ServerInterceptor):
         report: Callable[[str, str, BaseException], None],
         admit: Callable[[Peer], None] = lambda peer: None,
         acting: Callable[..., Awaitable[Peer]] | None = None,
+        watched: Collection[str] = (),
     ) -> None:
+        self._watched = watched
         self._cluster = cluster
         self._roles = dict(roles)
         self._observe = observe
@@ -144,6 +147,8 @@ class Guard(grpc.aio.ServerInterceptor):
             streaming: Any = handler.stream_stream if handler.request_streaming else handler.unary_stream
             if not handler.request_streaming and inspect.isasyncgenfunction(streaming):
                 streaming = partial(self._send_while_admitted, method, streaming)
+            elif method in self._watched:
+                streaming = partial(self._receive_while_admitted, method, streaming)
             wrapped = self._streaming(method, streaming)
             make = (
                 grpc.stream_stream_rpc_method_handler

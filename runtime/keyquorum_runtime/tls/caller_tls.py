@@ -18,7 +18,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_protos.v1.certificates_pb2_grpc import CertificatesStub
 from keyquorum_runtime.disk.atomic import replace_file
-from keyquorum_runtime.tls.connections import connector, open_channel
+from keyquorum_runtime.tls.channels import FollowingChannel
+from keyquorum_runtime.tls.connections import OWN_CONNECTION, connector, open_channel
 from keyquorum_runtime.tls.dialing import name_proxy
 from keyquorum_runtime.tls.expiry import expired_peer, own_expiry
 from keyquorum_runtime.tls.pairs import DAY, dates_of
@@ -79,6 +80,12 @@ class CallerTls:
         if (address, tuple(roots), server_name) != (self.address, self._roots, self._server_name):
             self.address, self._roots, self._server_name, self._peer = address, tuple(roots), server_name, peer
             self.channel.move(connector(address, server_name), roots)
+
+    def own_channel(self) -> FollowingChannel:
+        """Another channel, with a new connection. The caller closes it."""
+        made = FollowingChannel(connector(self.address, self._server_name, *OWN_CONNECTION), self._files, self._roots)
+        made.metadata = self.channel.metadata
+        return made
 
     def expired(self) -> KeyquorumError | None:
         """Why no connection is possible: the caller's certificate or all of the coordinator's are not valid now."""

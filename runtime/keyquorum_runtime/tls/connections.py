@@ -27,6 +27,7 @@ from keyquorum_runtime.tls.pairs import (
 
 __all__ = [
     "MAX_MESSAGE",
+    "OWN_CONNECTION",
     "TlsIdentity",
     "connector",
     "dns_name",
@@ -59,6 +60,11 @@ _CHANNEL_OPTIONS = (
     ("grpc.min_reconnect_backoff_ms", 3_000),
     ("grpc.max_reconnect_backoff_ms", 2_000),
 )
+OWN_CONNECTION = (
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.service_config", '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'),
+)
+"""The options of a channel with a new connection, to any of a name's addresses. It can find another coordinator."""
 
 
 def server_credentials(identity: TlsSource, client_roots: Roots) -> grpc.ServerCredentials:

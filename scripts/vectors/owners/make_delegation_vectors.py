@@ -1,4 +1,4 @@
-"""Writes docs/spec/vectors/delegations.json: lists of delegations, tokens, logins and a delegate's key request."""
+"""Writes docs/spec/vectors/delegations.json: lists of delegations, tokens, key sets, logins and a key request."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.encoding.members import write_members
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.key_request import KeyRequest, delegate_sha256
-from keyquorum_core.workloads import Login, audience, sealing_info
+from keyquorum_core.workloads import KEY_SET_SECONDS, FetchedKey, IssuerKeys, Login, audience, sealing_info
 from scripts.vectors.vector_files import NOW, Vector, b64, fixed, identity, recipient, write
 
 CLUSTER_ID = fixed("cluster id").hex()
 LAB, BOB, WORKLOAD = identity("lab"), identity("bob"), identity("workload")
+FETCHER = identity("fetcher")
 AUDIENCE = audience(CLUSTER_ID, WORKLOAD.public.fingerprint)
 URL = "https://issuer.example"
 PERSON = Delegation(
@@ -31,10 +32,18 @@ CI = Delegation(
 _KEY = ec.derive_private_key(int.from_bytes(fixed("issuer", 31), "big"), ec.SECP256R1())
 
 
-def issuers() -> dict[str, object]:
+def jwk() -> dict[str, object]:
     point = _KEY.public_key().public_numbers()
     x, y = (encode(each.to_bytes(32, "big")) for each in (point.x, point.y))
-    return {"github": {"url": URL, "keys": [{"kty": "EC", "crv": "P-256", "x": x, "y": y}]}}
+    return {"kty": "EC", "crv": "P-256", "x": x, "y": y}
+
+
+def issuers() -> dict[str, object]:
+    return {"github": {"url": URL, "keys": [jwk()]}, "eks": {"url": URL, "fetcher": FETCHER.public.fingerprint}}
+
+
+def key_set() -> IssuerKeys:
+    return IssuerKeys(CLUSTER_ID, "eks", URL, FETCHER.public, NOW, (FetchedKey(jwk()),))
 
 
 def token(algorithm: str = "ES256", **changes: object) -> str:
@@ -84,6 +93,26 @@ def _tokens() -> list[Vector]:
     return [{"name": name, "operation": "token", "token": text, "expect": expect} for name, expect, text in cases]
 
 
+def _key_sets() -> list[Vector]:
+    valid = key_set()
+    cases = (
+        ("a fetcher's key set", "ok", valid, FETCHER),
+        ("a key that was retired later", "ok", replace(valid, keys=(FetchedKey(jwk(), NOW + 1),)), FETCHER),
+        ("a retired key", "TOKEN", replace(valid, keys=(FetchedKey(jwk(), NOW),)), FETCHER),
+        ("a key set that another has signed", "SIGNATURE", valid, BOB),
+        ("a fetcher that is not appointed", "TOKEN", replace(valid, fetcher=BOB.public), BOB),
+        ("a key set for another name", "TOKEN", replace(valid, issuer="github"), FETCHER),
+        ("a key set of another url", "TOKEN", replace(valid, url=URL + "/other"), FETCHER),
+        ("a key set for another cluster", "TOKEN", replace(valid, cluster_id="0" * 64), FETCHER),
+        ("a key set of three days", "EXPIRED", replace(valid, issued_at=NOW - KEY_SET_SECONDS), FETCHER),
+        ("a key set from the future", "NOT_YET_VALID", replace(valid, issued_at=NOW + 121), FETCHER),
+    )
+    return [
+        {"name": name, "operation": "key-set", "envelope": b64(keys.sign(signer)), "expect": expect}
+        for name, expect, keys, signer in cases
+    ]
+
+
 def _signed() -> list[Vector]:
     request = KeyRequest(
         key_id="key-1",
@@ -119,8 +148,9 @@ if __name__ == "__main__":
     write(
         "delegations",
         "Open each list, request or login of `team`. Verify each token at `now`, for `audience`, with `issuers` and the"
-        " claims of `delegation`. `sealing_info` is for custodian ch-1 and that audience (docs/spec/delegations.md).",
-        [*_lists(), *_tokens(), *_signed()],
+        " claims of `delegation`. With each key set, verify `a valid token` for the issuer eks."
+        " `sealing_info` is for custodian ch-1 and that audience (docs/spec/delegations.md).",
+        [*_lists(), *_tokens(), *_signed(), *_key_sets()],
         team=b64(LAB.public.to_bytes()),
         now=NOW,
         audience=AUDIENCE,
