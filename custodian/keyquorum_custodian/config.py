@@ -28,6 +28,8 @@ __all__ = ["AUTOMATIC", "CONFIG_NAME", "REQUESTS", "CustodianConfig", "load_conf
 REQUESTS = "requests"
 """A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""
 CONFIG_NAME = "custodian.toml"
+_RELEASES_IF_UNSET = 1000
+"""An upgrade must not raise the limit of a file that relies on the default of earlier releases."""
 _MAX_CONNECT_TO = 16
 AUTOMATIC = ("generate", "rotate", "repair", "retire")
 """The routine ceremonies that ``auto_approve`` may name. All others always wait for this custodian's admin."""
@@ -68,7 +70,7 @@ class CustodianConfig:
     rosters: str = "rosters"
     bulletin_threshold: int = 1
     auto_approve: tuple[str, ...] = AUTOMATIC
-    releases_per_owner_per_hour: int = 1000
+    releases_per_owner_per_hour: int = 1_000_000
     max_cosignature_age: int = 600
     max_decision_age: int = DECISION_AGE
     shutdown_grace: int = 10
@@ -151,7 +153,7 @@ def parse_config(data: bytes, directory: Path) -> CustodianConfig:
             texts[name] = fields.text(name, max_length=4096)
     if "pkcs11_module" in fields:
         texts["pkcs11_module"] = check_module(fields.text("pkcs11_module", max_length=4096, allow_empty=True))
-    limits: dict[str, int] = {}
+    limits = {"releases_per_owner_per_hour": _RELEASES_IF_UNSET}
     for name, low, high in (
         ("bulletin_threshold", 1, 64),
         ("releases_per_owner_per_hour", 1, 10**9),

@@ -89,6 +89,11 @@ class Metrics:
         self.leases = Gauge(
             "keyquorum_custodian_leases", "Leases in force, under which workers hold keys.", registry=self.registry
         )
+        self.quota_used = Gauge(
+            "keyquorum_custodian_quota_used",
+            "The part of releases_per_owner_per_hour that the busiest owner has used, from 0 to 1.",
+            registry=self.registry,
+        )
         self.quarantined = Gauge(
             "keyquorum_custodian_quarantined",
             "Quarantine entries in force. Each refuses a worker whose later attestation failed, until an operator lifts"

@@ -43,7 +43,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.times import duration, moment
 from keyquorum_custodian.backup.together import JointReturn, roster_of_loss
-from keyquorum_custodian.backup.unproven import approved_without, ask_without, withdraw_question
+from keyquorum_custodian.backup.unproven import RETURN, approved_without, ask_without, withdraw_question
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.records import DESTROYED
@@ -111,6 +111,7 @@ class Restoration:
         self._objected_at: dict[str, int] = {}
         self._first_heard_at = 0
         self._joint = self._joint_return()
+        restore_state.is_joint = self._joint is not None
 
     def _joint_return(self) -> JointReturn | None:
         """None unless other custodians have lost their keys together with this one."""
@@ -192,7 +193,14 @@ class Restoration:
         return self._refused or "waiting for a coordinator to bring the testimony of the other custodians"
 
     def warnings(self) -> list[str]:
-        """What people must repeat after a return with missing history."""
+        """The approval that a return waits for, and what people must repeat after one with missing history."""
+        mark = self._restore_state.mark
+        if mark is not None and self._restore_state.restored:
+            return [
+                f"its return waits for its admin, so run: keyquorum-custodian approve {each.request_id} --dir DIR"
+                for each in self._approvals.pending()
+                if each.kind == RETURN or each.request_id == mark.request_id
+            ]
         before = self._changes.lost_before
         if not before or self._clock() > before + _WARNING_SECONDS:
             return []

@@ -52,7 +52,12 @@ def approve(
         if found is None:
             waiting = ", ".join(each["request_id"] for each in pending) or "nothing"
             raise StateError(
-                Reason.NOT_FOUND, "there is no open request with this ID", expected=waiting, actual=ascii(request[:64])
+                Reason.NOT_FOUND,
+                "there is no open request with this ID",
+                expected=waiting,
+                actual=ascii(request[:64]),
+                next_step="A request ends by itself when other admins' approvals have settled it. "
+                + ("Run the command without an ID to see the open ones." if pending else "Nothing waits for you now."),
             )
         confirm([show_approval(found)], "Reject this?" if reject else "Approve this?", yes, as_json)
         decided = asyncio.run(decide(directory, request, found["subject"], approve=not reject))

@@ -101,6 +101,8 @@ class RestoreState:
         self._keystore = keystore
         rows = keystore.select("SELECT value FROM meta WHERE name = ?", _META)
         self.mark = Mark.parse(blob(rows[0][0])) if rows else None
+        self.is_joint = False
+        """Whether other custodians have lost their keys together with this one."""
 
     @property
     def restored(self) -> bool:

@@ -11,6 +11,7 @@ can lose the latest ones (``synchronous=NORMAL``).
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -22,7 +23,6 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
-from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.database import RECORD, blob, connect, number, storage
@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Keystore", "ReleaseRecord", "open_keystore"]
 
+_SLOTS = re.compile(rb'"slots":([0-9]+)')
+_DELEGATE = re.compile(rb'"delegate_sha256":"([0-9a-f]+)"')
 _OWN_KEYS = ("ed25519", "ml-dsa-65", "hpke", "witness-ed25519", "witness-ml-dsa-44")
 """Names of the custodian's own private keys, in the order in which :meth:`Keystore.put_keys` writes them."""
 
@@ -315,16 +317,22 @@ class Keystore(SeedRecords):
         )
         return bool(rows) and number(rows[0][0]) <= by
 
-    def releases_since(self, since: int) -> list[tuple[str, int, int]]:
-        """``(owner, unix time, number of keys)`` of the counted releases at or after ``since``, oldest first."""
-        out: list[tuple[str, int, int]] = []
+    def releases_since(self, since: int) -> list[tuple[str, int, int, str]]:
+        """``(owner, unix time, number of keys, delegate)`` of the counted releases from ``since`` on, oldest first."""
+        out: list[tuple[str, int, int, str]] = []
         query = "SELECT owner, released_at, leaf, counted FROM releases ORDER BY number DESC"
         with storage(self.path):
             for owner, time, leaf, counted in self._db.execute(query):
                 if time < since:
                     break
-                if counted:
-                    out.append((str(owner), number(time), Leaf.parse(leaf).slots if b'"slots":' in leaf else 1))
+                if not counted:
+                    continue
+                # An hour can have a million releases, and parsing each leaf would delay the start.
+                slots = _SLOTS.search(leaf)
+                delegate = _DELEGATE.search(leaf)
+                out.append(
+                    (str(owner), number(time), int(slots[1]) if slots else 1, delegate[1].decode() if delegate else "")
+                )
         return out[::-1]
 
     def save_appraisals(

@@ -34,7 +34,7 @@ class OlderSeat(CeremonySeat):
             raise RefusedError(
                 Reason.ROSTER,
                 "a recoverable key needs a roster that names an oldest release",
-                next_step="Raise the oldest release first; see docs/guides/operator/rosters.md.",
+                next_step="Raise the oldest release first; see docs/guides/operator/upgrading.md.",
             )
 
     def is_replaced(self, row: EpochRow) -> bool:

@@ -101,6 +101,7 @@ def _accept_roster(config: CustodianConfig, roster: Roster, envelope: bytes, sto
             "the roster on disk is older than the last one this custodian used, or contradicts it",
             expected=f"version {version} ({digest}) or newer",
             actual=f"version {roster.version} ({roster.digest})",
+            next_step="Get the present roster.json from an operator, and put it into this custodian's folder.",
         )
     current = Roster.parse(payload)
     while current.version < roster.version:

@@ -67,6 +67,7 @@ from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_custodian.trust.data_notices import needing, release_in_words
 from keyquorum_custodian.trust.holders import RequestIdentities
+from keyquorum_custodian.trust.issuer_keys import KeptIssuerKeys
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
@@ -208,6 +209,9 @@ class Parts:
         self.withdrawn = Withdrawn(self.sources, self.bulletins, self.leases, store, self.older_list.require_known)
 
     def _open_owners(self) -> None:
+        self.issuer_keys = KeptIssuerKeys(
+            self.config.path(self.config.bulletins) / "issuer-keys", self.sources, self.clock
+        )
         self.requests = RequestIdentities(self.config.directory)
         self.owners = self._owners(require_member)
         self.awaited_owners = AwaitedOwners(self.bulletins, self.owners, JoiningStore(self.config.directory))
@@ -253,7 +257,7 @@ class Parts:
         checks = Checks(
             own=own,
             control=self.control,
-            delegates=Delegates(me, self.control, cache(store.recipient)),
+            delegates=Delegates(me, self.control, cache(store.recipient), self.issuer_keys.of),
             starts=JobStarts(store, self.epochs, self.witness, self.changes),
             leases=self.leases,
             policy=self.policy,

@@ -121,7 +121,7 @@ class Gate:
                 outcomes.append(error)
                 continue
             if is_counted:
-                quota.count(permit.signed.owner, permit.now, permit.leaf.slots or 1)
+                quota.count(*_counted(permit))
             recorded.append((len(outcomes), group, permit, is_counted))
             if answer.sealed and permit.appraisal is not None and not is_service(permit.signed):  # for a job's result
                 receipts[len(outcomes)] = answer, permit.subject, permit.leaf_hash
@@ -133,7 +133,7 @@ class Gate:
             if group.error is not None:
                 outcomes[position] = group.error
                 if is_counted:
-                    quota.discount(permit.signed.owner, permit.now, permit.leaf.slots or 1)
+                    quota.discount(*_counted(permit))
         return outcomes
 
     def _permit(self, request: ReleaseRequest) -> ReleasePermit:
@@ -184,3 +184,8 @@ class Gate:
                 self._leases.grant(lease_for(permit, permit.appraisal), permit.appraisal)
         self.checks.opened_keys.note(permit.leaf, permit.leaf_hash, permit.data, permit.now)
         return group, is_new and permit.is_counted
+
+
+def _counted(permit: ReleasePermit) -> tuple[str, int, int, str]:
+    """What the quota counts: owner, time, number of releases and caller."""
+    return permit.signed.owner, permit.now, permit.leaf.slots or 1, permit.leaf.delegate_sha256

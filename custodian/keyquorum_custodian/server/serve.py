@@ -110,6 +110,7 @@ class CustodianServer:
         self._documents = WorkThread("documents")  # revocations do not wait for ceremonies
         self._collateral = CollateralService(
             node.collateral,
+            node.issuer_keys,
             node.sources,
             self._beside,
             self.metrics.registry,
@@ -243,6 +244,8 @@ class CustodianServer:
             with self._reported("counting leases"):
                 # In this thread, which is the keystore's.
                 self.metrics.leases.set(self._node.leases.count(int(self._node.clock())))
+            with self._reported("looking at the quotas"):
+                self.metrics.quota_used.set(self._node.gate.checks.own.quota.most_used(int(self._node.clock())))
             with self._reported("looking at the bulletins"):
                 await self._node.bulletins.refresh(self._documents)
                 self._node.ledger_documents.update()

@@ -30,7 +30,7 @@ from keyquorum_runtime.listeners.tunnel import (
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.tls.certificates import TlsSource, dns_name, name_of
-from keyquorum_runtime.tls.connections import connector
+from keyquorum_runtime.tls.connections import OWN_CONNECTION, connector
 from keyquorum_runtime.tls.dialing import name_proxy
 from keyquorum_runtime.waiting import end_tasks, set_within
 
@@ -44,12 +44,7 @@ _SEARCH_SECONDS: Final = 5.0
 _GREETING_SECONDS: Final = 15.0
 _FLUSH_SECONDS: Final = 1.0
 _ENDED: Final = (grpc.aio.AioRpcError, KeyquorumError, asyncio.InvalidStateError)
-_OPTIONS: Final = (
-    ("grpc.max_receive_message_length", CHUNK + 1024),
-    # Each attempt is a new connection, to any of the name's addresses. So it can find another coordinator.
-    ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.service_config", '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'),
-)
+_OPTIONS: Final = (("grpc.max_receive_message_length", CHUNK + 1024), *OWN_CONNECTION)
 
 
 class Dialer:

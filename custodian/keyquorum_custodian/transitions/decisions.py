@@ -249,6 +249,11 @@ class Decisions:
                 return False
             needed |= staying
             must_ask = must_ask or self._must_ask(before, staying, same_log=same_log, is_blank=is_blank)
+        # Its admin is asked only once: the approval of a joint return covers all departures.
+        if must_ask and self._restore_state.restored and self._restore_state.is_joint:
+            self._requests.withdraw()
+            self._waits = "this restored custodian must return first"
+            return False
         if (must_ask or not is_whole) and not self._approved(left if must_ask else (), is_whole=is_whole):  # check
             why = "custodians have left" if must_ask else "no quorum has confirmed a roster since the upgrade"
             self._waits = f"{why}, so run: keyquorum-custodian approve {self._requests.open} --dir DIR"

@@ -8,6 +8,7 @@
 - ``holders``: whose each request to join is
 - ``added_owners``: which identity the admin has given a name, and until when
 - ``collateral``: the vendors' newest revocations
+- ``issuer_keys``: the newest key sets of the issuers' fetchers
 - ``bulletins``: the documents that the cluster's operators signed
 - ``approvals``: requests that wait for the operator, and the decisions
 - ``operator_recovery``: new operators after the old ones lost their keys

@@ -82,6 +82,8 @@ class RegisteredOwner:
     owner: str
     files: int
     keep_until: int
+    secrets: int = 0
+    """How many of the files are names of small secrets."""
 
     @property
     def is_known(self) -> bool:
@@ -89,7 +91,10 @@ class RegisteredOwner:
         return not self.owner.endswith(")")
 
     def __str__(self) -> str:
-        found = [f"{self.files} file{'s' if self.files != 1 else ''} of {self.owner}"] if self.files else []
+        files = self.files - self.secrets
+        found = [f"{files} file{'s' if files != 1 else ''} of {self.owner}"] if files else []
+        if self.secrets:
+            found.append(f"small secrets of {self.owner} under {self.secrets} name{'s' if self.secrets != 1 else ''}")
         if self.keep_until:
             found.append(f"{self.owner} asks to keep the epoch until {utc(self.keep_until)} UTC")
         return "; ".join(found)
@@ -273,7 +278,8 @@ def dependents(keystore: Keystore, key_id: str = "", epoch: int = 0) -> tuple[Re
         where, values = "(key_id, epoch) IN (SELECT key_id, epoch FROM epochs WHERE state = 'retired')", ()
     columns = (
         "key_id, epoch, owner, sum(length(subject) = 64 AND value = 1) AS files,"
-        " max(CASE WHEN subject GLOB 'until*' THEN value ELSE 0 END) AS until"
+        " max(CASE WHEN subject GLOB 'until*' THEN value ELSE 0 END) AS until,"
+        f" sum(subject GLOB '{SLOTS_PREFIX}*' AND value = 1)"
     )
     group = "GROUP BY key_id, epoch, owner HAVING files > 0 OR until > 0 ORDER BY key_id, epoch, owner"
     rows = keystore.select(f"SELECT {columns} FROM data_notices WHERE {where} {group}", *values)  # noqa: S608
@@ -301,7 +307,7 @@ def release_in_words(change: Bulletin) -> str:
     notice = Notice.read(change).notice
     return (
         f"{notice.owner} gives up small secrets under key {notice.key_id} epoch {notice.epoch}"
-        " (`keyquorum secret oldest` with that epoch cancels it)"
+        " (`keyquorum secret oldest` with that epoch and their name cancels it)"
     )
 
 

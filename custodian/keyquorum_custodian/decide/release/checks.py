@@ -18,6 +18,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from keyquorum_core.attestation.appraisal import Appraisal
@@ -415,16 +416,18 @@ class Checks:
                 worker.require_image(grant.images, f"grant {grant.id}")
 
     def _check_quota(self, case: _Case) -> None:
-        """The owner has not reached the hourly limit. A leaf that was already answered is not counted again. Nor is
-        a renewal that is due: its worker already has the key."""
+        """The owner has not reached the hourly limit, and the signer leaves its team's other members their reserves.
+        A leaf that was already answered is not counted again. Nor is a renewal that is due: its worker has the key."""
         if case.appraisal is not None:
             lease = case.verified.job_id, case.leaf.recipient_sha256
             case.is_counted = not self.leases.is_due(*lease, case.appraisal, case.epoch.policy, case.now)
         if not case.is_counted:
             return
+        signed = case.verified.manifest
+        callers = partial(self.delegates.callers, signed)
         try:
             # A thief of an owner's key could fetch the keys of all its jobs at once.
-            self.own.quota.check(case.verified.manifest.owner, case.now, case.leaf.slots or 1)
+            self.own.quota.check(signed.owner, case.now, case.leaf.slots or 1, case.leaf.delegate_sha256, callers)
         except RefusedError:
             if not self.own.has_answered(case.leaf_hash):
                 raise

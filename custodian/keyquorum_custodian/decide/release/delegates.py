@@ -10,6 +10,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
 from keyquorum_core.changes import delegations
@@ -26,7 +27,16 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
-from keyquorum_core.workloads import ISSUERS, Issuers, audience, custodian_audience, read_token, sealing_info
+from keyquorum_core.workloads import (
+    ISSUERS,
+    Issuer,
+    IssuerKeys,
+    Issuers,
+    audience,
+    custodian_audience,
+    read_token,
+    sealing_info,
+)
 from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.views import View
 
@@ -36,9 +46,19 @@ _NO_ISSUERS: Final = Issuers({})
 
 
 class Delegates:
-    """Decides who may act for an owner. ``own_key`` returns the key to which workloads seal tokens."""
+    """Decides who may act for an owner. ``own_key`` returns the key to which workloads seal tokens.
 
-    def __init__(self, custodian_id: str, control: Control, own_key: Callable[[], RecipientKey]) -> None:
+    ``fetched`` returns the newest verified key set of an issuer's fetcher.
+    """
+
+    def __init__(
+        self,
+        custodian_id: str,
+        control: Control,
+        own_key: Callable[[], RecipientKey],
+        fetched: Callable[[Issuer], IssuerKeys | None],
+    ) -> None:
+        self._fetched = fetched
         self._id = custodian_id
         self._control = control
         self._sources = control.sources
@@ -64,20 +84,26 @@ class Delegates:
         # A thief of a member's key could go on in the name of the member's teams.
         revoked.require_standing("owner", delegate.identity.fingerprint)
         if delegate.issuer:
-            self._require_token(found, delegate, _token_time(signed, now))
+            self._require_token(found, delegate, _token_time(signed, now), now)
         # A team could admit a person whom the operators have removed, or give it another's name for policies.
         elif self._control.person(delegate.name) != delegate.identity:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"this custodian knows another identity as {delegate.name}")
         return found
 
-    def _require_token(self, delegation: Delegation, delegate: Delegate, at: int) -> None:
+    def callers(self, signed: Manifest | KeyRequest) -> frozenset[str]:
+        """The owner and its delegates, as the ``delegate_sha256`` of leaves names them."""
+        listed = self._sources.views().newest.entry(delegations_topic(signed.owner, signed.owner_identity))
+        return frozenset() if listed is None else _callers_in(listed.content)
+
+    def _require_token(self, delegation: Delegation, delegate: Delegate, at: int, now: int) -> None:
         text, wanted = self._token_of(delegate)
         token = read_token(text)
 
         def check(view: View) -> None:
             listed = view.document(ISSUERS)
             issuers = _NO_ISSUERS if listed is None else listed.value
-            issuers.get(delegate.issuer).verify(token, wanted, at)
+            issuer = issuers.get(delegate.issuer)
+            issuer.with_fetched(self._fetched(issuer), at=at, now=now).verify(token, wanted, at)
 
         self._sources.views(ISSUERS).require(check)
         delegation.require_claims(token)
@@ -98,6 +124,12 @@ class Delegates:
         except RefusedError:
             raise RefusedError(Reason.TOKEN, "the token was sealed for another identity or custodian") from None
         return token.decode("ascii", "replace"), wanted
+
+
+@lru_cache(maxsize=16)
+def _callers_in(content: bytes) -> frozenset[str]:
+    team = Delegations.of(content)
+    return frozenset({"", *(each.digest(team.identity) for each in team.delegations)})
 
 
 def _in_list(view: View, topic: Topic, name: str) -> Delegation | None:

@@ -1,4 +1,4 @@
-"""The ``CollateralKeeper`` service: a coordinator passes on the custodians' bundle of collateral."""
+"""The ``CollateralKeeper`` service: a coordinator passes on the custodians' bundle of collateral, and issuers' keys."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.workloads import IssuerKeys
 from keyquorum_custodian.decide.collateral import decided_appointment
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.offload import Work
 from keyquorum_custodian.trust.collateral import KeptCollateral
+from keyquorum_custodian.trust.issuer_keys import KeptIssuerKeys
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperServicer
 from keyquorum_runtime.system.logs import logger
@@ -27,6 +29,7 @@ class CollateralService(CollateralKeeperServicer):
     def __init__(
         self,
         kept: KeptCollateral,
+        issuer_keys: KeptIssuerKeys,
         sources: Sources,
         work: Work,
         registry: CollectorRegistry,
@@ -35,6 +38,7 @@ class CollateralService(CollateralKeeperServicer):
         self._sources = sources
         self._require_current = require_current
         self._kept = kept
+        self._issuer_keys = issuer_keys
         self._work = work
         text = "When the first file of this custodian's collateral expires, unix seconds."
         gauge = Gauge("keyquorum_custodian_collateral_expires", text, registry=registry)
@@ -42,7 +46,9 @@ class CollateralService(CollateralKeeperServicer):
 
     async def Keep(self, request: pb.CollateralBundle, context: Any) -> pb.KeptCollateral:
         kept = self._kept
-        if request.envelope:
+        if IssuerKeys.is_in(request.envelope):
+            self._issuer_keys.take(request.envelope)
+        elif request.envelope:
             await self._take(request.envelope)
             logger().info("collateral accepted", digest=kept.digest.hex())
         warnings = kept.signer_warnings(self._sources.views()) + kept.warnings()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
@@ -32,6 +33,7 @@ from keyquorum_protos.v1.changes_pb2 import EpochList
 __all__ = ["Description"]
 
 _MAX_LACKING: Final = 256
+_MAX_BUSY: Final = 256
 
 
 class Description:
@@ -56,7 +58,7 @@ class Description:
             self._listed = version, hashlib.sha256(data).hexdigest(), data
         return _describe(node, (), "", self._newest_backup()).SerializeToString(), *self._listed[1:]
 
-    def describe(self, known: str = "") -> pb.DescribeResponse:
+    def describe(self, known: str = "", *, with_busy_owners: bool = False) -> pb.DescribeResponse:
         """Describe the custodian as it is now. ``known`` is the ``keys_digest`` that the caller has."""
         if self._version != self._node.epochs.version:
             self._version = self._node.epochs.version
@@ -73,7 +75,11 @@ class Description:
                 for held in self._node.epochs.all()
             ]
         digest = f"{self._process}-{self._version}"
-        return _describe(self._node, self._keys if known != digest else (), digest, self._newest_backup())
+        described = _describe(self._node, self._keys if known != digest else (), digest, self._newest_backup())
+        busy = self._node.gate.checks.own.quota.busy(described.now) if with_busy_owners else {}
+        for owner, releases in Counter(busy).most_common(_MAX_BUSY):
+            described.busy_owners.add(owner=owner, releases=releases)
+        return described
 
     def _newest_backup(self) -> pb.NewestBackup:
         version = self._node.epochs.version, record_version(self._node.keystore)
@@ -141,6 +147,7 @@ def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str, backup: pb.N
         reads_file_names=sorted(engine.reads_file_names)[:1024] if engine else (),
         regions=sorted({each.region for each in inventory.machines.values()})[:1024] if inventory else (),
         release_group=MAX_GROUP,
+        releases_per_owner_per_hour=node.config.releases_per_owner_per_hour,
         custodian=node.config.id,
         jurisdiction=node.config.jurisdiction,
         cluster=node.config.cluster,

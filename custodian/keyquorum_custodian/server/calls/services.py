@@ -130,7 +130,7 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
         return pb.GetWindowResponse(statement=self._node.windows.current().statement)
 
     async def Describe(self, request: pb.DescribeRequest, context: _Context) -> pb.DescribeResponse:
-        return self._description.describe(request.keys_digest)
+        return self._description.describe(request.keys_digest, with_busy_owners=request.with_busy_owners)
 
     async def Revoke(self, request: pb.RevokeRequest, context: _Context) -> pb.RevokeResponse:
         self._node.revoking.require_relayed()
