@@ -59,7 +59,7 @@ class DrillSettings:
 class CoordinatorConfig:
     """The settings in coordinator.toml. Durations are in seconds.
 
-    - ``metrics_listen``, ``ledger_listen`` and ``workloads_listen``: empty to disable them
+    - ``metrics_listen``, ``ledger_listen``, ``workloads_listen`` and ``channels_listen``: empty to disable them
     - ``blocks_listen``: serves the blocks of a ``store`` on local disk; ``blocks_url`` is how callers reach it
     - ``database``, ``ledger_database`` and ``ledger_checkpoint``: SQLAlchemy URLs, or paths of SQLite files
     - ``store`` and ``ledger_tiles``: URLs of object stores, or paths of folders
@@ -108,6 +108,7 @@ class CoordinatorConfig:
     blocks_listen: str = ""
     blocks_url: str = ""
     drills: DrillSettings = field(default_factory=DrillSettings)
+    channels_listen: str = ""
 
     def path(self, name: str) -> Path:
         return self.directory / name
@@ -183,6 +184,7 @@ _TEXTS = (
     "ledger_checkpoint",
     "ledger_tiles",
 )
+_OPTIONAL_LISTENERS = ("workloads_listen", "channels_listen", "blocks_listen")
 _LEDGER_TLS = ("ledger_tls_certificate", "ledger_tls_key")
 _LIMITS = (
     ("worker_timeout", 2, 3600),
@@ -213,6 +215,7 @@ def parse_config(data: bytes, directory: Path) -> CoordinatorConfig:
     parse_address(listen, f"{CONFIG_NAME}: listen")
     metrics, ledger = _optional_address(fields, "metrics_listen"), _optional_address(fields, "ledger_listen")
     workloads = _optional_address(fields, "workloads_listen")
+    channels = _optional_address(fields, "channels_listen")
     blocks = _blocks(fields)
     pair = {
         name: fields.text(name, max_length=4096, allow_empty=True) if name in fields else "" for name in _LEDGER_TLS
@@ -227,7 +230,7 @@ def parse_config(data: bytes, directory: Path) -> CoordinatorConfig:
     limits = {name: fields.integer(name, low, high) for name, low, high in _LIMITS if name in fields}
     drills = _drills(fields.object("drills")) if "drills" in fields else DrillSettings()
     fields.done()
-    texts |= {"ledger_listen": ledger, "workloads_listen": workloads, **pair, **blocks}
+    texts |= {"ledger_listen": ledger, "workloads_listen": workloads, "channels_listen": channels, **pair, **blocks}
     return CoordinatorConfig(directory.absolute(), name, cluster, listen, metrics, drills=drills, **texts, **limits)  # type: ignore[arg-type]
 
 
@@ -331,7 +334,7 @@ def render_config(config: CoordinatorConfig) -> str:
         f'ledger_tiles = "{config.ledger_tiles}"\n'
         f"worker_timeout = {config.worker_timeout}\n"
         f"max_open_jobs_per_owner = {config.max_open_jobs_per_owner}\n"
-    ) + "".join(f'{name} = "{at}"\n' for name in ("workloads_listen", "blocks_listen") if (at := getattr(config, name)))
+    ) + "".join(f'{name} = "{at}"\n' for name in _OPTIONAL_LISTENERS if (at := getattr(config, name)))
 
 
 def load_trust(config: CoordinatorConfig, now: int, clock: Callable[[], float] = time.time) -> Trust:

@@ -20,4 +20,5 @@
 - ``acting``: under which owner's name a caller acts
 - ``tunnels``: admits custodians that have no open port
 - ``delegates``: the calls of members and workloads, and the listener for logins
+- ``channels``: joins callers with running jobs and services
 """

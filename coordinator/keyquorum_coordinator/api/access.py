@@ -13,10 +13,11 @@ from keyquorum_coordinator.jobs.admission import (
     facts_of,
 )
 from keyquorum_coordinator.jobs.stored.artifacts import WriteRight
+from keyquorum_coordinator.jobs.stored.moves import not_found
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.manifest import Manifest
@@ -88,7 +89,7 @@ class ArtifactAccess:
 
 def require_owned(peer: Peer, job: StoredJob) -> StoredJob:
     if job.owner != peer.name:
-        raise StateError(Reason.NOT_FOUND, "no such job", actual=job.job_id[:26])
+        raise not_found(job.job_id)
     # A delegate could cancel or follow jobs beyond its limits. Each call that names a job comes through here.
     if peer.delegation is not None and not _is_own_job(peer, job):
         require_within_limits(peer, facts_of(job).manifest)

@@ -250,6 +250,7 @@ class StatusReporter:
                 message.described_at = int(link.described_at)
                 if link.described.ByteSize() <= _MAX_DESCRIPTION:
                     message.described.CopyFrom(link.described)
+                    message.described.ClearField("busy_owners")  # owners must not learn about each other
             out.append(message)
         return out
 

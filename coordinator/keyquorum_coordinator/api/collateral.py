@@ -17,12 +17,14 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.ledger.issuer_keys import FetchedKeys
 from keyquorum_coordinator.storage.collateral_table import CollateralRow as Row
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.attestation.formats.collateral_files import NAME, Span
 from keyquorum_core.collateral.bundle import CUSTODIANS, Signers, audience_of, open_bundle
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import UnavailableError
+from keyquorum_core.workloads import IssuerKeys
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperStub, CollateralServicer
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -49,7 +51,7 @@ def _envelope(session: Session, audience: str) -> bytes:
 def _limit_unseen(session: Session) -> None:
     """The signer could fill the database with bundles for invented workers."""
     session.flush()
-    unseen = Row.seen_at == 0, Row.audience != CUSTODIANS
+    unseen = Row.seen_at == 0, Row.audience.startswith(audience_of(""))
     newest = select(Row.audience).where(*unseen).order_by(Row.appointment.desc(), Row.version.desc())
     staying = session.scalars(newest.limit(_MAX_UNSEEN)).all()
     session.execute(delete(Row).where(*unseen, Row.audience.not_in(staying)))
@@ -67,8 +69,14 @@ class CollateralService(CollateralServicer):
     """The ``Collateral`` service. :meth:`run` serves the custodians, and keeps ``warnings`` and the metrics current."""
 
     def __init__(
-        self, database: Database, fanout: Fanout, registry: CollectorRegistry, clock: Callable[[], float]
+        self,
+        database: Database,
+        fanout: Fanout,
+        registry: CollectorRegistry,
+        clock: Callable[[], float],
+        issuer_keys: FetchedKeys,
     ) -> None:
+        self._issuer_keys = issuer_keys
         self._database, self._fanout, self._clock = database, fanout, clock
         self._changed = asyncio.Event()
         self._kept: dict[str, pb.KeptCollateral] = {}
@@ -106,6 +114,10 @@ class CollateralService(CollateralServicer):
 
     async def Publish(self, request: pb.CollateralBundle, context: Any) -> pb.PublishCollateralResponse:
         now = int(self._clock())
+        if IssuerKeys.is_in(request.envelope):
+            await self._issuer_keys.publish(request.envelope, now)
+            self._changed.set()
+            return pb.PublishCollateralResponse()
         bundle = await asyncio.to_thread(open_bundle, request.envelope, Signers.of(self._fanout.roster), now)
 
         def store(session: Session) -> None:
@@ -150,6 +162,7 @@ class CollateralService(CollateralServicer):
                 said.setdefault(text[:400], set()).add(link.id)
         states = {audience.partition(":")[2]: state for audience, state in rows}
         found = await asyncio.to_thread(self._of_workers, states, now)
+        found += await self._issuer_keys.relay(now)
         self.warnings = [*found, *(f"at {_some(names)}: {text}" for text, names in said.items())][:64]
 
     async def _relay(self, link: Link, envelope: bytes) -> list[str]:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from keyquorum_coordinator.data import uses
 from keyquorum_coordinator.data.notices import Notices
+from keyquorum_coordinator.data.stocks import Stocks
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_core.errors import UnavailableError
 from keyquorum_protos.v1 import data_notices_pb2 as notices_pb
 from keyquorum_protos.v1 import data_notices_pb2_grpc as notices_rpc
 from keyquorum_runtime.rpc.guard import peer_of
@@ -17,15 +20,17 @@ from keyquorum_runtime.rpc.guard import peer_of
 __all__ = ["DataNoticesService"]
 
 Context = Any
+_MAX_NAMES = 256
 
 
 class DataNoticesService(notices_rpc.DataNoticesServicer):
     """Owners see what they have registered themselves. Operators see everything."""
 
-    def __init__(self, notices: Notices, database: Database, clock: Callable[[], float]) -> None:
+    def __init__(self, notices: Notices, stocks: Stocks, database: Database, clock: Callable[[], float]) -> None:
         self._database = database
         self._clock = clock
         self._notices = notices
+        self._stocks = stocks
 
     async def Record(
         self, request: notices_pb.RecordNoticeRequest, context: Context
@@ -42,9 +47,21 @@ class DataNoticesService(notices_rpc.DataNoticesServicer):
             absent = await self._notices.unregistered(peer.name, request.key_id, request.epoch, request.files)
             return notices_pb.ListDependentsResponse(unregistered=absent)
         found = await self._notices.dependents(request.key_id)
-        return notices_pb.ListDependentsResponse(
+        answer = notices_pb.ListDependentsResponse(
             dependents=[each for each in found if peer.role == "operator" or each.owner == peer.name]
         )
+        if request.key_id:
+            await self._add_names(answer.dependents, request.key_id)
+        return answer
+
+    async def _add_names(self, dependents: Iterable[notices_pb.Dependent], key_id: str) -> None:
+        """Custodians know only digests of the names of small secrets. Each owner's first row gets the known names."""
+        named = set[str]()
+        for each in dependents:
+            if each.secrets and each.owner not in named:
+                named.add(each.owner)
+                with suppress(UnavailableError):  # the counts are right without the store
+                    each.known_names.extend((await self._stocks.names(each.owner, key_id))[:_MAX_NAMES])
 
     async def ListUses(self, request: notices_pb.ListUsesRequest, context: Context) -> notices_pb.ListUsesResponse:
         peer, now = peer_of(context), int(self._clock())

@@ -23,6 +23,7 @@ from keyquorum_core import workloads
 from keyquorum_core.changes.delegations import (
     ACTIONS,
     DECRYPT,
+    ENCRYPT,
     RESULTS,
     STORE,
     SUBMIT,
@@ -56,13 +57,14 @@ _NEEDS: Final = {
             " Keys/ListEpochs Keys/Derive Sealing/GetKey Changes/State Changes/Enter"
             " DataNotices/List",
         ),
-        ((SUBMIT,), "Jobs/Submit Jobs/Open Jobs/Commit Jobs/Cancel Artifacts/Upload Artifacts/Place"),
+        ((SUBMIT,), "Jobs/Submit Jobs/Open Jobs/Commit Jobs/Cancel Artifacts/Upload Artifacts/Place Channels/Connect"),
         (
             (SUBMIT, RESULTS),
             "Jobs/Get Jobs/List Jobs/Watch Jobs/ReadLog Jobs/GetOutcome Jobs/GetRelease Jobs/GetTelemetry"
             " Artifacts/Stat Artifacts/Download Artifacts/Locate",
         ),
         ((USE_DATA, DECRYPT, STORE), "Sealing/FindData Sealing/ListGrants DataStore/Get DataStore/List"),
+        ((ENCRYPT,), "Keys/Stock"),
         ((DECRYPT, STORE), "DataStore/Locate DataStore/Read"),
         (
             (STORE,),
@@ -146,9 +148,9 @@ class Delegates(rpc.WorkloadsServicer):
         wanted = own if token.is_for(own) else workloads.audience(self._cluster_id, delegate.identity.fingerprint)
         # The token comes first, so that strangers learn nothing about teams.
         try:
-            (await self._teams.issuers()).get(delegate.issuer).verify(token, wanted, now)
+            (await self._teams.issuer(delegate.issuer, now)).verify(token, wanted, now)
         except RefusedError:
-            (await self._teams.issuers(doubted=True)).get(delegate.issuer).verify(token, wanted, now)
+            (await self._teams.issuer(delegate.issuer, now, doubted=True)).verify(token, wanted, now)
         team, found = await self._find(login.owner, delegate.name, lambda each: each.name == delegate.name)
         found.require_delegate(delegate, now)
         found.require_claims(token)

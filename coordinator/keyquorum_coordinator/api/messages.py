@@ -21,6 +21,7 @@ __all__ = [
     "job_message",
     "key_message",
     "outcome_message",
+    "release_message",
     "revocations_message",
 ]
 
@@ -31,6 +32,7 @@ def job_message(job: StoredJob) -> pb.Job:
         state="cancelled" if job.cancelling else job.state,
         priority=job.priority,
         sealed_name=job.sealed_name,
+        idempotency_mac=job.idempotency_mac,
         owner=job.owner,
         key_id=job.key_id,
         epoch=job.epoch,
@@ -118,12 +120,14 @@ def outcome_message(
     job: StoredJob, record: ReleaseRecord | None, proof: bytes, ranks: Iterable[tuple[ReleaseRecord, bytes]] = ()
 ) -> pb.Outcome:
     """``ranks`` has the releases to the ranks from 1 on, each with its proof."""
-    message = pb.Outcome(job=job_message(job), statement=job.statement, ranks=[_release(*each) for each in ranks])
-    message.MergeFrom(_release(record, proof))
+    message = pb.Outcome(
+        job=job_message(job), statement=job.statement, ranks=[release_message(*each) for each in ranks]
+    )
+    message.MergeFrom(release_message(record, proof))
     return message
 
 
-def _release(record: ReleaseRecord | None, proof: bytes) -> pb.Outcome:
+def release_message(record: ReleaseRecord | None, proof: bytes) -> pb.Outcome:
     message = pb.Outcome()
     if record is not None:
         message.leaf = record.leaf

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum_coordinator import __version__
+from keyquorum_coordinator.api.channels.service import ChannelsService
 from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.messages import (
@@ -31,6 +32,8 @@ from keyquorum_coordinator.api.worker_messages import machine_from, room_from, w
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.custodians.advice import check_classification, try_header
 from keyquorum_coordinator.custodians.fanout import Arrival
+from keyquorum_coordinator.custodians.quotas import busy_owners, quota_of
+from keyquorum_coordinator.data.stocks import Stocks
 from keyquorum_coordinator.jobs.releasing.evidence import find as find_evidence
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf
 from keyquorum_coordinator.jobs.stored.artifacts import CHUNK, PART, Upload, WriteRight
@@ -86,6 +89,7 @@ ROLES = {
     f"{_S}Keys/RunCeremony": frozenset({"operator"}),
     f"{_S}Keys/CancelCeremony": frozenset({"operator"}),
     f"{_S}Keys/Derive": frozenset({"owner"}),
+    f"{_S}Keys/Stock": frozenset({"owner"}),
     f"{_S}Jobs/": frozenset({"owner"}),
     f"{_S}Artifacts/": frozenset({"owner", "worker"}),
     f"{_S}Workers/": frozenset({"worker"}),
@@ -123,17 +127,22 @@ class ClusterService(rpc.ClusterServicer):
         status_reporter: StatusReporter,
         confirmation: Confirmation,
         collateral: CollateralService,
+        channels: ChannelsService,
     ) -> None:
+        self._channels = channels
         self._job_requests = job_requests
         self._status_reporter = status_reporter
         self._confirmation = confirmation
         self._collateral = collateral
 
     async def Describe(self, request: pb.DescribeClusterRequest, context: Context) -> pb.DescribeClusterResponse:
+        peer = peer_of(context)
         return pb.DescribeClusterResponse(
+            quota=quota_of(self._job_requests.fanout, peer.name) if peer.role == "owner" else None,
             roster=self._job_requests.roster_envelope,
             custodians=health_messages(self._job_requests.fanout),
             version=__version__,
+            channels_port=self._channels.users_port,
             collateral_warnings=self._collateral.warnings,
             ledger=self._confirmation.report(),
         )
@@ -152,6 +161,8 @@ class ClusterService(rpc.ClusterServicer):
         if peer.role in ("owner", "operator"):
             ends = await self._status_reporter.teams.ends(peer.name if peer.role == "owner" else None)
             answer.delegation_ends.extend(messages(ends))
+            busy = busy_owners(self._job_requests.fanout)
+            answer.quotas.extend(each for each in busy if peer.role == "operator" or each.owner == peer.name)
         return answer
 
     async def ListWorkers(self, request: pb.ListWorkersRequest, context: Context) -> pb.ListWorkersResponse:
@@ -173,8 +184,9 @@ class ClusterService(rpc.ClusterServicer):
 
 
 class KeysService(rpc.KeysServicer):
-    def __init__(self, job_requests: JobRequests) -> None:
+    def __init__(self, job_requests: JobRequests, stocks: Stocks) -> None:
         self._job_requests = job_requests
+        self._stocks = stocks
 
     async def RunCeremony(self, request: pb.RunCeremonyRequest, context: Context) -> AsyncIterator[pb.CeremonyEvent]:
         question = Question(request.nonce, history=request.history) if request.nonce else None
@@ -207,6 +219,9 @@ class KeysService(rpc.KeysServicer):
         ) as answers:
             async for event in _answer_events(answers, request.request_id):
                 yield event
+
+    async def Stock(self, request: pb.StockRequest, context: Context) -> pb.StockResponse:
+        return pb.StockResponse(stock=await self._stocks.exchange(peer_of(context), request))
 
 
 class RevocationsService(rpc.RevocationsServicer):
@@ -263,6 +278,9 @@ class JobsService(rpc.JobsServicer):
         return self._explained([await self._job_requests.owned(peer_of(context), request.job_id)])[0]
 
     async def List(self, request: pb.ListJobsRequest, context: Context) -> pb.ListJobsResponse:
+        if tag := request.idempotency_tag:
+            holders = await self._job_requests.with_tag(peer_of(context), tag)
+            return pb.ListJobsResponse(jobs=self._explained(holders), more=False, idempotency_tag=tag)
         limit, most_bytes = min(request.limit or 100, 1000), _PAGE_BYTES if request.paged else _UNPAGED_BYTES
         jobs, more = await self._job_requests.jobs.of_owner(peer_of(context).name, limit, request.after, most_bytes)
         return pb.ListJobsResponse(jobs=self._explained(jobs), more=more)
@@ -438,7 +456,8 @@ class WorkersService(rpc.WorkersServicer):
             seat=request.seat,
             passed=request.passed,
         )
-        return pb.ReportResponse(proceed=proceed, cancelled=cancelled)
+        pause = self._job_requests.jobs.report_pause()
+        return pb.ReportResponse(proceed=proceed, cancelled=cancelled, pause_seconds=pause)
 
     async def Meet(self, request: pb.MeetRequest, context: Context) -> pb.MeetResponse:
         said = await self._job_requests.ranks.meet(
@@ -470,7 +489,14 @@ class WorkersService(rpc.WorkersServicer):
 
 
 def _submission(request: pb.SubmitRequest) -> Submission:
-    return Submission(request.manifest, request.priority, request.sealed_name, request.only_if_active)
+    return Submission(
+        request.manifest,
+        request.priority,
+        request.sealed_name,
+        request.only_if_active,
+        request.idempotency_tag,
+        request.idempotency_mac,
+    )
 
 
 async def _answer_events(

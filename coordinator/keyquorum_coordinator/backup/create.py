@@ -85,7 +85,8 @@ def _tiles(config: CoordinatorConfig) -> Iterator[FileEntry]:
 
 def _left_out(config: CoordinatorConfig) -> Iterator[str]:
     if (store := local_folder(config.store_place)) is not None:
-        yield f"data sets and results are not in this file. Keep a copy of {store} on another machine"
+        folders = " and ".join(str(each) for each in (store, local_folder(config.ledger_tiles_place)) if each)
+        yield f"data sets and results are not in this file. Keep a copy of {folders} on another machine, and up to date"
     named = {config.path(getattr(config, member)) for member in _NAMED_FILES}
     for path in sorted(named):
         if ".." in path.parts or not path.is_relative_to(config.directory):

@@ -122,7 +122,9 @@ class _Delivery:
                     # roster.json lacks the signatures of operators who have left.
                     if head.envelope != head.verified([head.roster]).envelope:
                         await server.changes.enter(head.envelope)
-                    done.add(head.envelope)
+                    await server.changes.rosters_entered.wait()
+                    if await server.changes.has_roster():
+                        done.add(head.envelope)
                 in_step = head.envelope in done
             while in_step and self._board.replaced:
                 with self._reported((document := self._board.replaced.popleft()).title):

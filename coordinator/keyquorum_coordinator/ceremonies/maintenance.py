@@ -28,7 +28,7 @@ from keyquorum_coordinator.ceremonies.scheduled_plans import Certified, policy_p
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.notices import Notices
 from keyquorum_coordinator.ledger.restoring.rejoin import Vouching
-from keyquorum_coordinator.storage.database import Database, KeyRow, StaleRow
+from keyquorum_coordinator.storage.database import Database, KeyRow, RosterRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
@@ -232,7 +232,15 @@ class Tending:
             else:
                 await self._not_stale(epoch, name)
                 return
-        await self._order(epoch, Kind.REPAIR, epoch.epoch, target=name)
+        if not await self._has_new_keys(epoch, name):
+            await self._order(epoch, Kind.REPAIR, epoch.epoch, target=name)
+
+    async def _has_new_keys(self, epoch: KeyEpoch, name: str) -> bool:
+        """Whether the epoch was certified with other keys of this custodian. Only operators can give it seeds then."""
+        made_under = (await self._certified(epoch)).plan.roster_digest
+        row = await self._database.read(lambda session: session.get(RosterRow, made_under))
+        earlier = peek_roster(row.envelope).custodians if row is not None else ()
+        return any(each.id == name and not self._fanout.roster.custodian(name).has_keys_of(each) for each in earlier)
 
     async def _order(self, epoch: KeyEpoch, kind: Kind, number: int, target: str = "") -> None:
         """Start a ceremony that the key's policy orders. Custodians check the plan."""

@@ -47,7 +47,7 @@ def backup(
             typer.echo(json.dumps(facts))
             return
         typer.echo(f"Wrote {out}: coordinator {config.name} of {config.cluster}, {made.size} bytes.")
-        typer.echo("Keep it and its passphrase on another machine.")
+        typer.echo("Keep it on another machine, and its passphrase in a different place.")
         for warning in made.warnings:
             typer.echo(printable(f"warning: {warning}"), err=True)
 
@@ -56,7 +56,11 @@ def restore(
     file: Annotated[Path, typer.Argument(help="A file that `backup` wrote.")],
     directory: Directory,
     store: Annotated[
-        str, typer.Option(help="The URL or folder that has `artifacts` now. Default: as in the backup.")
+        str,
+        typer.Option(
+            help="The URL or folder that has `artifacts` now. It becomes the live store, so do not give your only copy."
+            " Default: as in the backup."
+        ),
     ] = "",
     database: Annotated[
         str, typer.Option(help="postgresql+psycopg://USER@HOST/NAME for jobs and ledger. Default: as in the backup.")
@@ -71,7 +75,7 @@ def restore(
     custodians. You can repeat the command.
     """
     from keyquorum_coordinator.backup.restore import Places, restore_backup
-    from keyquorum_coordinator.server import lock_folder
+    from keyquorum_coordinator.server.lock import lock_new_folder
 
     with refusals(as_json):
         places = Places(_place(store, "--store", may_be_path=True), _place(database, "--database"))
@@ -80,8 +84,7 @@ def restore(
         except OSError as error:
             raise RefusedError(Reason.NOT_FOUND, f"can't read {file}", actual=error.strerror) from None
         passphrase = _passphrase(passphrase_file, is_new=False)
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with source, lock_folder(directory):
+        with source, lock_new_folder(directory):
             done = restore_backup(source, passphrase, directory.absolute(), places, anyway=anyway)
         about = done.about
         if as_json:
@@ -93,6 +96,8 @@ def restore(
             typer.echo(f"Its keys, roster and board are those of {moment(done.folder_at)}, from the store.")
         if done.kept:
             typer.echo(f"These have survived, and were kept: {', '.join(done.kept)}.")
+        if places.store:
+            typer.echo(printable(f"{places.store} is now its live store, which it changes. Keep another copy."))
         typer.echo("Make sure that the old coordinator is off, and that its address leads here. Then run:")
         typer.echo(f"  keyquorum-coordinator serve --dir {directory}")
 

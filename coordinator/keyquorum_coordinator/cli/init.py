@@ -54,6 +54,7 @@ def initialise(config: CoordinatorConfig, *, now: int, signer: LogSigner | None 
         metrics_listen=with_free_port(config.metrics_listen, "--metrics-listen") if config.metrics_listen else "",
         ledger_listen=with_free_port(config.ledger_listen, "--ledger-listen") if config.ledger_listen else "",
         workloads_listen=config.workloads_listen and with_free_port(config.workloads_listen, "--workloads-listen"),
+        channels_listen=config.channels_listen and with_free_port(config.channels_listen, "--channels-listen"),
     )
     target = config.directory
     if target.exists() and (not target.is_dir() or any(target.iterdir())):

@@ -43,6 +43,7 @@ def start(
     ledger_listen: Annotated[str, typer.Option(help="host:port for readers of the ledger. Default: port 7480.")] = "",
     metrics_listen: Annotated[str, typer.Option(help="host:port for Prometheus metrics. Empty: no metrics.")] = "",
     workloads_listen: Annotated[str, typer.Option(help="host:port where workloads log in. Empty: none can.")] = "",
+    channels_listen: Annotated[str, typer.Option(help="host:port for the users of services. Empty: none.")] = "",
     database: Annotated[
         str,
         typer.Option(help="postgresql+psycopg://USER@HOST/NAME for jobs and ledger; see PGPASSWORD. Default: SQLite."),
@@ -83,7 +84,7 @@ def start(
             new = CoordinatorConfig(directory.absolute(), "main", cluster, listen, metrics_listen, ledger_listen=ledger)
             if blocks_listen or not store or (is_successor and store.startswith("file:")):
                 new = replace(new, blocks_listen=blocks_address(blocks_listen, listen))
-            new = replace(new, workloads_listen=workloads_listen, **places)
+            new = replace(new, workloads_listen=workloads_listen, channels_listen=channels_listen, **places)
             signer = None
             if is_successor:
                 # Custodians take no origin twice, and the store still has the tiles of earlier logs.

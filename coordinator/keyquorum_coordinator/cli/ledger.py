@@ -79,7 +79,7 @@ def status(directory: Directory, as_json: Json = False) -> None:
         if gap is not None:
             typer.echo(f"  {gap}")
         if newest is not None or gap is not None:
-            typer.echo('  The coordinator writes nothing. Follow docs/guides/coordinator/ledger.md, "Restore".')
+            typer.echo("  The coordinator writes nothing. Follow docs/guides/coordinator/ledger.md.")
 
 
 def _cosigners(signed: SignedCheckpoint | None) -> list[str]:

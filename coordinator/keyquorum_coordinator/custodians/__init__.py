@@ -10,5 +10,6 @@
 - ``circuit_breaker``: pauses calls to a custodian that fails repeatedly
 - ``latency``: recent latency, for ranking and hedging
 - ``priority``: lets releases go before ceremonies
+- ``quotas``: how much of their quotas owners have used
 - ``tunnels``: reaches custodians that have no open port
 """

@@ -454,9 +454,8 @@ class Link:
         try:
             async with asyncio.timeout(_PROBE_TIMEOUT):
                 asked = time.monotonic()
-                described = await stub.Describe(
-                    pb.DescribeRequest(keys_digest=self.listed.keys_digest), timeout=_PROBE_TIMEOUT
-                )
+                request = pb.DescribeRequest(keys_digest=self.listed.keys_digest, with_busy_owners=True)
+                described = await stub.Describe(request, timeout=_PROBE_TIMEOUT)
                 self._take_keys(described)
                 clamp(described)
                 # The custodian reports whole seconds. Assume the middle of the second, and of the call.

@@ -124,17 +124,18 @@ class Notices:
                     (key, each.epoch, owner), pb.Dependent(key_id=key, epoch=each.epoch, owner=owner)
                 )
                 most.files, most.keep_until = max(most.files, each.files), max(most.keep_until, each.keep_until)
+                most.secrets = max(most.secrets, min(each.secrets, each.files))
         stored: Counter[tuple[str, int, str]] = Counter()
         for key, epoch, owner, name in await self._database.read(partial(under_epochs, key_id)):
             most = found.setdefault((key, epoch, owner), pb.Dependent(key_id=key, epoch=epoch, owner=owner))
             stored[key, epoch, owner] += 1
-            most.files = max(most.files, stored[key, epoch, owner])  # its notice may be missing
+            most.files = max(most.files, most.secrets + stored[key, epoch, owner])  # its notice may be missing
             if len(most.data_sets) < _NAMED:
                 most.data_sets.append(name)
         for key, epoch, owner, name in await self._database.read(partial(services_under_epochs, key_id)):
             most = found.setdefault((key, epoch, owner), pb.Dependent(key_id=key, epoch=epoch, owner=owner))
             stored[key, epoch, owner] += 1
-            most.files = max(most.files, stored[key, epoch, owner])
+            most.files = max(most.files, most.secrets + stored[key, epoch, owner])
             most.services.append(name)
         return [found[where] for where in sorted(found)]
 

@@ -1,7 +1,7 @@
 """Deletes finished jobs, at their owner's request or after the retention time, and expires abandoned submits.
 
 Objects are deleted before the rows that lead to them, so the next attempt completes an interrupted deletion. The
-ledger keeps its leaves.
+ledger keeps its leaves. The parts of a deleted job stay while unfinished jobs use them. The sweep then deletes them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from sqlalchemy import select
+from sqlalchemy import false, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import kept_headers
@@ -21,12 +21,12 @@ from keyquorum_coordinator.jobs.stored.artifacts import CHECKPOINTS, ArtifactSto
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, UNFINISHED, JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.jobs.stored.uncommitted import ABANDONED_SECONDS, idle_since
+from keyquorum_coordinator.jobs.stored.uncommitted import abandoned, why_expired
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import ArtifactRow, JobRow
 from keyquorum_coordinator.storage.index import things
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.leaves.types import Result, parse_leaf
@@ -71,7 +71,7 @@ class Retention:
     async def delete(self, owner: str, job_id: str) -> bool:
         """Delete the owner's job. False if it has no such job.
 
-        Raises :class:`StateError` if the job has not ended, or another job still needs its folder."""
+        Raises :class:`StateError` if the job has not ended, or its array still needs its folder."""
         query = select(JobRow.state).where(JobRow.job_id == job_id, JobRow.owner == owner)
         state = await self._database.read(lambda session: session.scalar(query))
         if state is None:
@@ -85,13 +85,26 @@ class Retention:
                 next_step="Cancel it, and wait until it has ended",
             )
         needed = _SHARED.where(JobRow.owner == owner, ArtifactRow.generation == job_id).limit(1)
-        if await self._database.read(lambda session: session.scalar(needed)):
+        if await self._database.read(lambda session: session.scalar(needed.where(ArtifactRow.kind == SHARED_KIND))):
             raise StateError(
                 Reason.STATE,
-                f"job {job_id} holds files of a job or an array that has not ended, so it can't be deleted",
+                f"job {job_id} holds files of an array that has not ended, so it can't be deleted",
                 next_step="Wait for the other jobs, or cancel them",
             )
         await self._outbox.settle(request_id(Result.TYPE, job_id))
+        own = select(ArtifactRow.kind).where(ArtifactRow.job_id == job_id)
+        kinds = set(await self._database.read(lambda session: session.scalars(own).all()))
+
+        def hide(session: Session) -> bool:
+            """From now on, no further job can take its parts. Returns whether one has."""
+            session.execute(update(JobRow).filter_by(job_id=job_id).values(deleted=True, idempotency_tag=None))
+            things.changed(session, things.JOB, job_id)
+            return session.scalar(needed) is not None
+
+        if not kinds.isdisjoint(APART_KINDS) and await self._database.write(hide):
+            for kind in kinds.difference(APART_KINDS):
+                await self._artifacts.remove(job_id, kind)
+            return True
         await self._artifacts.remove(job_id)
         await self._database.write(lambda session: _delete_rows(session, job_id))
         _log.info("job.deleted", job=job_id)
@@ -149,9 +162,10 @@ class Retention:
         artifacts = await self._database.read(lambda session: session.execute(rest).all())
         for job_id, kind in artifacts:
             await self._artifacts.remove(job_id, kind)
-        due = select(JobRow.owner, JobRow.job_id).where(ended, JobRow.updated_at < now - self._seconds).limit(_AT_ONCE)
+        is_old = JobRow.updated_at < now - self._seconds if self._seconds else false()
+        due = select(JobRow.owner, JobRow.job_id).where(ended, is_old | JobRow.deleted.is_not(None)).limit(_AT_ONCE)
         due = due.where(JobRow.job_id.not_in(_SHARED))
-        old = await self._database.read(lambda session: session.execute(due).all()) if self._seconds else []
+        old = await self._database.read(lambda session: session.execute(due).all())
         for owner, job_id in old:
             await self.delete(owner, job_id)
         more = await self._database.write(lambda session: forget_old(now, session))
@@ -159,14 +173,9 @@ class Retention:
 
 
 def _expire(session: Session, now: int) -> list[StoredJob]:
-    rows = session.scalars(select(JobRow).where(idle_since(now - ABANDONED_SECONDS)).limit(_AT_ONCE)).all()
-    why = RefusedError(
-        Reason.EXPIRED,
-        f"the owner sent nothing for {ABANDONED_SECONDS // 60} minutes",
-        next_step="Submit the job again",
-    )
+    rows = session.scalars(select(JobRow).where(abandoned(now)).limit(_AT_ONCE)).all()
     for row in rows:
-        moves.move(session, row, JobState.EXPIRED, now, "", why)
+        moves.move(session, row, JobState.EXPIRED, now, "", why_expired(JobState(row.state)))
     return [job_of(row) for row in rows]
 
 

@@ -14,7 +14,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
 from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -33,8 +33,10 @@ __all__ = [
     "page",
     "refused",
     "revoke",
+    "run_by",
     "scale",
     "take_place",
+    "with_port",
 ]
 
 _MAX_SERVICES: Final = 1000  # of each owner, without those that are revoked
@@ -103,20 +105,10 @@ def exists(service_id: str, session: Session) -> bool:
 def as_job(reference: str, worker: str, now: int, session: Session) -> StoredJob:
     """A service as a job that this worker holds. Raises ``NOT_FOUND``, ``REVOKED``, ``EXPIRED``, ``QUARANTINED``."""
     check_quarantine(session, worker)
-    owner, named, name = reference.partition("/")
-    for part in (owner, name) if named else (reference,):
-        check(PRINCIPAL if named else JOB_ID, part, "service (OWNER/NAME or an id)")
-    where = {"owner": owner, "name": name} if named else {"service_id": reference}
-    best = ServiceRow.revoked, ServiceRow.not_after <= now, ServiceRow.number.desc()
-    row = session.scalar(select(ServiceRow).filter_by(**where).order_by(*best).limit(1))
+    row = _best(reference, now, session)
     if row is None:
         raise _unknown(reference)
-    if row.revoked or row.not_after <= now:
-        step = f"Ask {row.owner} to create it again."
-        if row.revoked:
-            raise RefusedError(Reason.REVOKED, f"service {row.name} was revoked or replaced", next_step=step)
-        step = f"Ask {row.owner} to run `keyquorum service update DIR --until DATE`."
-        raise RefusedError(Reason.EXPIRED, f"service {row.name} has ended on {moment(row.not_after)}", next_step=step)
+    _require_in_force(row, now)
     return StoredJob(
         job_id=row.service_id,
         owner=row.owner,
@@ -132,6 +124,44 @@ def as_job(reference: str, worker: str, now: int, session: Session) -> StoredJob
         created_at=now,
         updated_at=now,
     )
+
+
+def run_by(service_id: str, worker: str, now: int, session: Session) -> StoredJob | None:
+    """As :func:`as_job`, if an agent of this worker has a lease. None if the id is not that of a service."""
+    if session.get(ServiceRow, service_id) is None:
+        return None
+    places = select(ReplicaRow.agent).filter_by(service_id=service_id, leased=True)
+    if session.scalar(places.where(ReplicaRow.agent.startswith(f"{worker}/", autoescape=True)).limit(1)) is None:
+        raise RefusedError(Reason.ROLE, f"no agent of {worker} has a lease for service {service_id}")
+    return as_job(service_id, worker, now, session)
+
+
+def with_port(reference: str, now: int, session: Session) -> str:
+    """The id of a service that anyone may call. Raises ``NOT_FOUND``, ``REVOKED`` and ``EXPIRED``."""
+    row = _best(reference, now, session)
+    # Strangers must not learn which other services exist.
+    if row is None or not peek_manifest(row.manifest).service.port:
+        raise StateError(Reason.NOT_FOUND, f"there is no service {reference} with a port")
+    _require_in_force(row, now)
+    return row.service_id
+
+
+def _best(reference: str, now: int, session: Session) -> ServiceRow | None:
+    owner, named, name = reference.partition("/")
+    for part in (owner, name) if named else (reference,):
+        check(PRINCIPAL if named else JOB_ID, part, "service (OWNER/NAME or an id)")
+    where = {"owner": owner, "name": name} if named else {"service_id": reference}
+    best = ServiceRow.revoked, ServiceRow.not_after <= now, ServiceRow.number.desc()
+    return session.scalar(select(ServiceRow).filter_by(**where).order_by(*best).limit(1))
+
+
+def _require_in_force(row: ServiceRow, now: int) -> None:
+    if row.revoked or row.not_after <= now:
+        step = f"Ask {row.owner} to create it again."
+        if row.revoked:
+            raise RefusedError(Reason.REVOKED, f"service {row.name} was revoked or replaced", next_step=step)
+        step = f"Ask {row.owner} to run `keyquorum service update DIR --until DATE`."
+        raise RefusedError(Reason.EXPIRED, f"service {row.name} has ended on {moment(row.not_after)}", next_step=step)
 
 
 def fetch(service_id: str, session: Session) -> bytes:

@@ -143,6 +143,7 @@ class TelemetryStore:
 
     async def _of_rank(self, peer: str, job_id: str, signer: str) -> bytes:
         """Ranks can share a name, so their evidence is found by its signing key."""
+        await self._releases.written(job_id)
         seated = select(SeatRow.evidence).filter_by(job_id=job_id, worker=peer, signer=signer)
         begun = select(TelemetryRow.evidence).filter_by(job_id=job_id, peer=peer, worker_sha256=signer, sequence=0)
         known = await self._database.read(lambda session: session.scalar(seated) or session.scalar(begun))

@@ -18,6 +18,7 @@
 - ``authority``: what is in force by this log
 - ``heirs``: who acts for an owner, after a transfer
 - ``teams``: delegations and issuers
+- ``issuer_keys``: the key sets of the issuers' fetchers
 - ``team_ends``: when delegations end, for the calendar
 
 docs/adr/0012-order-of-writes-in-the-ledger.md explains the order of writes.

@@ -28,6 +28,7 @@ from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import MAX_ATTACHED, Question, Statement
+from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, failure
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import peek_roster
@@ -68,6 +69,7 @@ class Changes:
         self._clock = clock
         self.rosters_entered = asyncio.Event()
         self._rosters_valid = False
+        self._checking_rosters = asyncio.Lock()
 
     def require_deciding(self) -> None:
         """Raises :class:`RefusedError` (``ROSTER``) if the ledger has no changes (``legacy.ledger``)."""
@@ -109,9 +111,24 @@ class Changes:
 
     async def enter(self, content: bytes, *, restricts: bool = False) -> None:
         """:meth:`append`, and wait a few seconds at most until connected custodians have read the change. Unless it
-        only ``restricts``, also wait until they know that it is decided, if it can be."""
-        await self._append_after_rosters(content)
+        only ``restricts``, also wait until they know that it is decided, if it can be.
+
+        Raises :class:`UnavailableError` (``LEDGER_UNWITNESSED``) while the change must wait for the roster."""
+        self.require_deciding()
+        await self.rosters_entered.wait()
+        if not await self.has_roster() and await self._must_follow_roster(content):
+            raise UnavailableError(
+                Reason.LEDGER_UNWITNESSED,
+                f"the ledger lacks roster {self._fanout.roster.version}, so its operators' documents must wait",
+                next_step="Start a custodian that has installed this roster. It enters the roster by itself.",
+            )
+        await self.append(content)
         await (self._witnesses.show() if restricts else self._witnesses.decide())
+
+    async def _must_follow_roster(self, content: bytes) -> bool:
+        """Whether this is a new document. Before the roster of its signers, it would be void for good."""
+        leaf = await asyncio.to_thread(leaf_of, content, int(self._clock()))
+        return leaf.kind != ROSTER.kind and await self._sequencer.find(change_id(leaf.content_sha256, 0)) is None
 
     async def enter_and_ask(self, content: bytes, question: Question, *, restricts: bool) -> pb.StateResponse:
         """:meth:`enter`, and then :meth:`ask`. The question goes with the last message about the change. So a
@@ -260,7 +277,7 @@ class Changes:
                     entered = True
                     self.rosters_entered.set()
                 await self.take_offers()
-                await self._repeat_void_rosters()
+                await self.has_roster()
             except KeyquorumError as error:
                 _log.error("ledger.change_not_entered", reason=str(error.reason), message=error.message)
             await asyncio.sleep(_OFFERS_SECONDS if entered else 1)
@@ -275,10 +292,15 @@ class Changes:
             if roster.digest == roster.cluster_id or (before is not None and follows(each, before)):
                 await self.append(each)
                 before = roster
-        await self._repeat_void_rosters()
+        await self.has_roster()
         await self._witnesses.decide()
 
-    async def _repeat_void_rosters(self) -> None:
-        if not self._rosters_valid:
-            roster, now = self._fanout.roster, int(self._clock())
-            self._rosters_valid = await repeat_void_rosters(self._sequencer, self.contents, roster, now)
+    async def has_roster(self) -> bool:
+        """Whether the roster in use is valid in the ledger. Enters a void one again, as :func:`repeat_void_rosters`.
+
+        After a change of operators, only custodians may have a copy with the signatures of those who have left."""
+        async with self._checking_rosters:
+            if not self._rosters_valid:
+                roster, now = self._fanout.roster, int(self._clock())
+                self._rosters_valid = await repeat_void_rosters(self._sequencer, self.contents, roster, now)
+        return self._rosters_valid

@@ -15,6 +15,7 @@ from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.heirs import Heirs, Holder
 from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_coordinator.storage.collateral_table import stored_key_set
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index.tables import TopicRow
 from keyquorum_core.cache import Cache
@@ -24,7 +25,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.workloads import ISSUERS, Issuers
+from keyquorum_core.workloads import ISSUERS, Issuer, IssuerKeys, Issuers
 
 __all__ = ["Teams"]
 
@@ -122,6 +123,12 @@ class Teams:
             content = await self._database.read(partial(_content, stated.content_sha256))
             self._issuers = stated.digest, await asyncio.to_thread(lambda: Issuers.read(peek_bulletin(content)))
         return self._issuers[1]
+
+    async def issuer(self, name: str, now: int, *, doubted: bool = False) -> Issuer:
+        """An issuer with the keys that count now. Raises ``TOKEN`` and ``EXPIRED``."""
+        issuer = (await self.issuers(doubted=doubted)).get(name)
+        envelope = await self._database.read(partial(stored_key_set, name)) if issuer.fetcher else b""
+        return issuer.with_fetched(IssuerKeys.peek(envelope) if envelope else None, at=now, now=now)
 
     async def is_of_member(self, header: DataSetHeader) -> bool:
         """Whether the header's signer was ever allowed to store its owner's data. Raises as :class:`Authority`."""

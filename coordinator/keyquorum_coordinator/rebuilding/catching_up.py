@@ -39,7 +39,7 @@ _PASSES: Final = _FIRST[:2], _FIRST[2:], [each for each in things.KINDS.values()
 _DOUBTED_SECONDS: Final = 30 * 86400
 """For so long after the store was found old, each start compares all names, because a newer copy may be put back."""
 _STORED: Final = (
-    "Jobs/", "Artifacts/", "Workers/", "DataStore/", "Services/", "Reviews/", "DataNotices/ListUses",
+    "Jobs/", "Artifacts/", "Workers/", "DataStore/", "Services/", "Reviews/", "Channels/", "DataNotices/ListUses",
     "Sealing/GetJobData", "Sealing/FindData", "Sealing/AddGrant", "Sealing/ListGrants", "Sealing/RevokeGrant",
 )  # fmt: skip
 _ALSO_AT_CUSTODIANS: Final = ("Keys/", "Sealing/GetKey", "DataNotices/", "Changes/Enter")

@@ -24,6 +24,7 @@ __all__ = ["SHOWN_SECONDS", "among_leaves", "describe", "find_missing", "note", 
 
 SHOWN_SECONDS: Final = 3 * 86400
 _NAMED: Final = 4
+_REMEDY: Final = "Copy the store's newest copy over it (docs/guides/recover.md), or have the owners repeat this"
 
 
 def note(thing: Thing, what: str, now: int, session: Session, *, number: int = 0) -> None:
@@ -48,7 +49,7 @@ def summary(now: int, session: Session) -> str:
         return ""
     named = session.scalars(select(LossRow.what).where(recent).order_by(LossRow.kind, LossRow.id).limit(_NAMED)).all()
     more = f"; and {count - len(named)} more, which the coordinator's log names" if count > len(named) else ""
-    return f"{'; '.join(named)}{more}. Put back the store's newest copy and restart, or have the owners repeat this"
+    return f"{'; '.join(named)}{more}. {_REMEDY}"
 
 
 def among_leaves(leaves: Sequence[bytes]) -> tuple[list[Change], list[str]]:

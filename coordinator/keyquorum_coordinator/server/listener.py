@@ -15,6 +15,7 @@ from keyquorum_coordinator.api.call_limits import CallLimits
 from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
 from keyquorum_coordinator.api.certificates import CertificatesService
 from keyquorum_coordinator.api.changes import CHANGE_ROLES, ChangesService
+from keyquorum_coordinator.api.channels.service import ACCEPT, CHANNEL_ROLES, CONNECT
 from keyquorum_coordinator.api.data_notices import DataNoticesService
 from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_coordinator.api.delegates import Delegates
@@ -31,6 +32,7 @@ from keyquorum_coordinator.api.services import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
+from keyquorum_coordinator.data.stocks import Stocks
 from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
 from keyquorum_coordinator.drills.service import DrillsService
 from keyquorum_coordinator.server.former_operators import require_not_removed
@@ -40,6 +42,7 @@ from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1.changes_pb2_grpc import add_ChangesServicer_to_server
+from keyquorum_protos.v1.channels_pb2_grpc import add_ChannelsServicer_to_server
 from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralServicer_to_server
 from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to_server
 from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_server
@@ -60,7 +63,9 @@ _READING = READING | {CARRY}  # a coordinator with an old ledger needs the custo
 
 
 def call_limits(parts: Parts) -> CallLimits:
-    waiting = [CARRY, *(f"/keyquorum.v1.{method}" for method in ("Workers/Claim", "Jobs/Watch", "Jobs/ReadLog"))]
+    # A report that is refused during a mass start would cost its worker the job.
+    methods = "Workers/Claim", "Workers/Report", "Jobs/Watch", "Jobs/ReadLog"
+    waiting = [CARRY, ACCEPT, CONNECT, *(f"/keyquorum.v1.{method}" for method in methods)]
     return CallLimits(_MAX_CALLS, dict.fromkeys(waiting, _MAX_WAITING), require=partial(_require_newest_ledger, parts))
 
 
@@ -109,16 +114,20 @@ def _guard(parts: Parts, delegates: Delegates, tunnels: TunnelsService) -> Guard
         | CERTIFICATE_ROLES
         | SEALING_ROLES
         | REVIEW_ROLES
+        | CHANNEL_ROLES
         | CHANGE_ROLES,
         observe=parts.metrics.observe_call,
         report=report,
         acting=acting,
         admit=admit,
+        watched=(ACCEPT, CONNECT),
     )
 
 
 def _add_services(parts: Parts, server: grpc.aio.Server) -> None:
-    cluster = ClusterService(parts.job_requests, parts.status_reporter, parts.confirmation, parts.collateral)
+    cluster = ClusterService(
+        parts.job_requests, parts.status_reporter, parts.confirmation, parts.collateral, parts.channels
+    )
     rpc.add_ClusterServicer_to_server(cluster, server)
     add_ChangesServicer_to_server(
         ChangesService(
@@ -134,9 +143,12 @@ def _add_services(parts: Parts, server: grpc.aio.Server) -> None:
         ),
         server,
     )
+    add_ChannelsServicer_to_server(parts.channels, server)
     add_CollateralServicer_to_server(parts.collateral, server)
-    rpc.add_KeysServicer_to_server(KeysService(parts.job_requests), server)
-    add_DataNoticesServicer_to_server(DataNoticesService(parts.tending.notices, parts.database, parts.clock), server)
+    stocks = Stocks(parts.objects)
+    rpc.add_KeysServicer_to_server(KeysService(parts.job_requests, stocks), server)
+    notices = DataNoticesService(parts.tending.notices, stocks, parts.database, parts.clock)
+    add_DataNoticesServicer_to_server(notices, server)
     add_ServicesServicer_to_server(AgentsService(parts.job_requests, parts.clock), server)
     add_DataStoreServicer_to_server(
         DataStoreService(

@@ -12,6 +12,7 @@ from grpc_health.v1 import health, health_pb2
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.certificates import Callers
+from keyquorum_coordinator.api.channels.service import ChannelsService
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.config import CoordinatorConfig, Trust
@@ -38,6 +39,7 @@ from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.http import LedgerReader
+from keyquorum_coordinator.ledger.issuer_keys import FetchedKeys
 from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
 from keyquorum_coordinator.ledger.restoring.newest_file import is_from_backup, keep_newest
@@ -199,7 +201,8 @@ class Parts:
             on_bytes=lambda direction, count: self.metrics.artifact_bytes.labels(direction).inc(count),
         )
         self.storage = StorageHealth(self.database, self.artifacts, self._say_health)
-        self.collateral = CollateralService(self.database, self.fanout, self.metrics.registry, clock)
+        self.issuer_keys = FetchedKeys(self.withdrawals.teams, self.database, self.fanout)
+        self.collateral = CollateralService(self.database, self.fanout, self.metrics.registry, clock, self.issuer_keys)
         self.callers = Callers(config, clock)
         self.certificates = CertificateWatch(config, trust, self.callers, self.metrics.certificate_expires, clock)
         self.ceremonies = protocol.ceremonies(
@@ -293,6 +296,7 @@ class Parts:
             max_artifact_mib=config.max_artifact_mib,
             clock=clock,
         )
+        self.channels = ChannelsService(self.job_requests, clock)
 
     async def _drilled(self) -> Collection[str]:
         return await self.database.read(drill_store.drilled)

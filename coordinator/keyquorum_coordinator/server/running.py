@@ -15,6 +15,7 @@ import grpc
 import grpc.aio
 
 from keyquorum_coordinator import __version__
+from keyquorum_coordinator.api.channels.service import listen_for_users
 from keyquorum_coordinator.api.delegates import Delegates, listen
 from keyquorum_coordinator.api.tunnels import CARRY
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
@@ -52,7 +53,7 @@ class CoordinatorServer(Parts):
         self.workloads_address = ""
         self._limits = call_limits(self)
         self._server: grpc.aio.Server | None = None
-        self._logins: grpc.aio.Server | None = None
+        self._without_certificates: list[grpc.aio.Server] = []
         self._blocks: BlockListener | None = None
 
     async def start(self) -> None:
@@ -62,8 +63,11 @@ class CoordinatorServer(Parts):
         await self.set_health()
         server, port = open_listener(self, delegates, self._limits)
         if self.config.workloads_listen:
-            self._logins, login_port = listen(delegates, self.config.workloads_listen, self.trust)
+            logins, login_port = listen(delegates, self.config.workloads_listen, self.trust)
+            self._without_certificates.append(logins)
             self.workloads_address = f"{self.config.workloads_listen.rpartition(':')[0]}:{login_port}"
+        if self.config.channels_listen:
+            self._without_certificates.append(listen_for_users(self.channels, self.config.channels_listen, self.trust))
         objects, blocks_at = self.objects, self.config.blocks_listen
         if blocks_at and isinstance(objects, Objects) and objects.folder is not None:  # other stores sign their URLs
             self._blocks = BlockListener(objects, objects.folder, blocks_at, self.config.blocks_url, self.clock)
@@ -84,8 +88,8 @@ class CoordinatorServer(Parts):
         await self.fanout.start()
         self._server = server
         await server.start()
-        if self._logins is not None:
-            await self._logins.start()
+        for other in self._without_certificates:
+            await other.start()
         self.address = f"{self.config.listen.rpartition(':')[0]}:{port}"
         self._tasks = [asyncio.create_task(loop) for loop in loops(self)]
 
@@ -97,8 +101,8 @@ class CoordinatorServer(Parts):
         await self.outlook.close()
         await self.status_reporter.teams.close()
         await self.health.enter_graceful_shutdown()
-        if self._logins is not None:
-            await self._logins.stop(0)
+        for other in self._without_certificates:
+            await other.stop(0)
         if self._blocks is not None:
             await asyncio.to_thread(self._blocks.stop)
         if self._server is not None:

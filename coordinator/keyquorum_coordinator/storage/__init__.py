@@ -4,6 +4,7 @@
 - ``schema``: all tables together
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
 - ``postgres_driver``: a time limit for PostgreSQL's answers
+- ``grouped``: many small changes in one transaction
 - ``plain``: the most frequent statements, as plain SQL
 - ``rows``: reading rows with little work
 - ``collateral_table``: the vendors' files for workers and custodians

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, LargeBinary, String
-from sqlalchemy.orm import Mapped, mapped_column
+from sqlalchemy import BigInteger, LargeBinary, String, select
+from sqlalchemy.orm import Mapped, Session, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["CollateralRow"]
+__all__ = ["CollateralRow", "key_set_audience", "stored_key_set"]
 
 
 class CollateralRow(Base):
-    """The newest bundle for a worker or for the custodians, and the protobuf messages that the worker last sent."""
+    """The newest bundle for a worker or for the custodians, and the protobuf messages that the worker last sent.
+
+    The newest key set of an issuer's fetcher is a row too.
+    """
 
     __tablename__ = "collateral"
 
@@ -22,3 +25,12 @@ class CollateralRow(Base):
     state: Mapped[bytes] = mapped_column(LargeBinary, default=b"")
     needs: Mapped[bytes] = mapped_column(LargeBinary, default=b"")
     envelope: Mapped[bytes] = mapped_column(LargeBinary, default=b"")
+
+
+def key_set_audience(issuer: str) -> str:
+    return f"issuer:{issuer}"
+
+
+def stored_key_set(issuer: str, session: Session) -> bytes:
+    """The envelope, verified before it was stored. It can be empty."""
+    return session.scalar(select(CollateralRow.envelope).filter_by(audience=key_set_audience(issuer))) or b""

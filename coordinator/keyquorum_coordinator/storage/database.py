@@ -44,7 +44,7 @@ from keyquorum_coordinator.storage.engine import (
     watch_server,
     writing,
 )
-from keyquorum_coordinator.storage.plain import Statements, run_plain
+from keyquorum_coordinator.storage.plain import Statements, run_plain, run_single
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
@@ -98,9 +98,10 @@ class JobRow(Base):
     __tablename__ = "jobs"
     __table_args__ = (
         Index("ix_jobs_queue", "state", "owner", "niceness", "ready_at", "job_id"),
-        Index("ix_jobs_owner_created_at", "owner", "created_at", "job_id"),
+        Index("ix_jobs_owner_created_at", "owner", "created_at", "created_micros", "job_id"),
         Index("ix_jobs_owner_state", "owner", "state"),
         Index("ix_jobs_worker_state", "worker", "state"),
+        Index("ix_jobs_idempotency_tag", "idempotency_tag"),
     )
 
     job_id: Mapped[str] = mapped_column(String(26), primary_key=True)
@@ -115,6 +116,8 @@ class JobRow(Base):
     worker: Mapped[str | None] = mapped_column(String(256))
     attempts: Mapped[int] = mapped_column(Integer, default=0)
     created_at: Mapped[int] = mapped_column(BigInteger)
+    created_micros: Mapped[int] = mapped_column(Integer, default=0, server_default="0")
+    """The microseconds after ``created_at``. They order the jobs of one second."""
     updated_at: Mapped[int] = mapped_column(BigInteger)
     ready_at: Mapped[int | None] = mapped_column(BigInteger)
     heartbeat_at: Mapped[int | None] = mapped_column(BigInteger)
@@ -128,6 +131,10 @@ class JobRow(Base):
     """The owner's reason, if the job was cancelled and waits for this delivery."""
     sealed_name: Mapped[bytes | None] = mapped_column(LargeBinary)
     """The job's name, which only its sender can decrypt."""
+    idempotency_tag: Mapped[bytes | None] = mapped_column(LargeBinary)
+    idempotency_mac: Mapped[bytes | None] = mapped_column(LargeBinary)
+    deleted: Mapped[bool | None] = mapped_column(Boolean)
+    """Whether its owner has deleted it. No caller sees it then. The row stays while other jobs need its parts."""
 
 
 class LogPieceRow(Base):
@@ -477,6 +484,10 @@ class Database:
     async def read_plain(self, work: Callable[[Statements], T]) -> T:
         """As :meth:`read`, with plain SQL in place of a session."""
         return await self._on(self._readers, run_plain, self.engine, work)
+
+    async def read_single(self, work: Callable[[Statements], T]) -> T:
+        """As :meth:`read_plain`, for ``work`` that makes one query."""
+        return await self._on(self._readers, run_single, self.engine, work)
 
     async def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a longer function that uses :meth:`run_read` on a thread of its own. Threads that other work needs must

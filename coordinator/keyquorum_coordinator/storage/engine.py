@@ -10,13 +10,13 @@ from __future__ import annotations
 import hashlib
 import sqlite3
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import Engine, create_engine, event
 from sqlalchemy.engine import URL, Connection, make_url
-from sqlalchemy.exc import ArgumentError, DBAPIError
+from sqlalchemy.exc import ArgumentError, DBAPIError, InvalidatePoolError
 from sqlalchemy.orm import Session
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
@@ -25,9 +25,12 @@ __all__ = [
     "LONGEST_TRANSACTION",
     "database_file",
     "failed",
+    "first_statements",
+    "is_patient",
     "is_writing",
     "lock_key",
     "make_engine",
+    "note_server",
     "outcome_unknown",
     "patient",
     "transaction",
@@ -148,7 +151,6 @@ def _postgres(url: URL) -> Engine:
     engine = create_engine(
         url,
         isolation_level="REPEATABLE READ",  # one snapshot for all statements of a transaction
-        pool_pre_ping=True,
         pool_timeout=_ANSWER_SECONDS,
         connect_args={
             "prepare_threshold": None,
@@ -159,26 +161,48 @@ def _postgres(url: URL) -> Engine:
     def connect(_dialect: object, _record: object, args: Any, options: Any) -> postgres_driver.TimedConnection:
         return postgres_driver.connect(watchdog, *args, **options)
 
+    def require_alive(driver: Any, _record: object, _proxy: object) -> None:
+        """Replaces all connections if one has ended. A busy one needs no round trip for that."""
+        try:
+            if not driver.is_fresh():
+                engine.dialect.do_ping(driver)
+        except engine.dialect.loaded_dbapi.Error as error:
+            raise InvalidatePoolError from error
+
     event.listen(engine, "do_connect", connect)
+    event.listen(engine, "checkout", require_alive)
     event.listen(engine, "begin", _postgres_begin)
     return engine
 
 
 def _postgres_begin(connection: Connection) -> None:
     options = connection.get_execution_options()
-    patient, lock = options.get(_PATIENT, False), options.get(_LOCK)
     driver: Any = connection.connection.dbapi_connection
-    driver.patient = patient
+    driver.patient = options.get(_PATIENT, False)
+    note_server(options, connection.exec_driver_sql(first_statements(options)).scalar())
+
+
+def first_statements(options: Mapping[str, Any]) -> str:
+    """What a transaction of an engine with these options begins with. Give the first value to :func:`note_server`."""
+    patient, lock = options.get(_PATIENT, False), options.get(_LOCK)
     limits = {
         "statement_timeout": _STATEMENT_SECONDS,
         "lock_timeout": _LOCK_SECONDS,
         "idle_in_transaction_session_timeout": _IDLE_SECONDS,
     }
     settings = [f"set_config('{name}', '{0 if patient else seconds}s', true)" for name, seconds in limits.items()]
-    started = connection.exec_driver_sql(f"SELECT pg_postmaster_start_time()::text, {', '.join(settings)}").scalar()
+    text = f"SELECT pg_postmaster_start_time()::text, {', '.join(settings)}"
+    return text if lock is None else f"{text}; SELECT pg_advisory_xact_lock({lock})"
+
+
+def note_server(options: Mapping[str, Any], started: object) -> None:
+    """See :func:`watch_server`."""
     options.get(_SERVER, lambda _: None)(str(started))
-    if lock is not None:
-        connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({lock})")
+
+
+def is_patient(engine: Engine) -> bool:
+    """Whether its transactions have no time limits."""
+    return bool(engine.get_execution_options().get(_PATIENT, False))
 
 
 # -- transactions -----------------------------------------------------------------------------------------------------
@@ -190,7 +214,7 @@ def transaction(engine: Engine, work: Callable[[Session], T]) -> T:
     Raises :class:`UnavailableError` (``STORAGE``) if the database failed. The message says whether anything was
     changed, or that this is unknown."""
     try:
-        with Session(engine, expire_on_commit=False) as session:
+        with _begin(engine) as session:
             result = work(session)
             session.flush()
             number = _number(session, engine)
@@ -206,6 +230,20 @@ def transaction(engine: Engine, work: Callable[[Session], T]) -> T:
         raise failed(error) from None
     except sqlite3.Error as error:  # while the rows of a plain statement were read
         raise failed(DBAPIError("", None, error)) from None
+
+
+def _begin(engine: Engine) -> Session:
+    """A session. On PostgreSQL it has begun, with a new connection if the server has just closed the first one."""
+    session = Session(engine, expire_on_commit=False)
+    if engine.dialect.name != "postgresql":
+        return session
+    try:
+        session.connection()
+    except DBAPIError as error:
+        session.close()
+        if not error.connection_invalidated:
+            raise
+    return session
 
 
 def failed(error: DBAPIError) -> UnavailableError:

@@ -9,15 +9,15 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.storage.engine import failed, is_writing
+from keyquorum_coordinator.storage.engine import failed, first_statements, is_patient, is_writing, note_server
 
-__all__ = ["Statements", "look_up", "marks", "plain_transaction", "run_plain", "within"]
+__all__ = ["Statements", "look_up", "marks", "plain_transaction", "run_plain", "run_single", "single_query", "within"]
 
 T = TypeVar("T")
 
@@ -68,6 +68,85 @@ class _Direct:
             raise DBAPIError.instance(None, None, error, sqlite3.Error) from None
 
 
+class _Postgres:
+    """psycopg's own connection. It commits each statement by itself, unless :meth:`begin` was called."""
+
+    _driver: Any
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._options = engine.get_execution_options()
+        self._errors = engine.dialect.loaded_dbapi.Error
+        self._has_begun = False
+        self._take()
+
+    def begin(self) -> None:
+        level = self._options.get("isolation_level", "REPEATABLE READ")
+        cursor = self._first_request(f"BEGIN ISOLATION LEVEL {level}; {first_statements(self._options)}", ())
+        cursor.nextset()
+        note_server(self._options, cursor.fetchone()[0])
+        self._has_begun = True
+
+    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> Result:
+        statement = statement.replace("?", "%s")
+        if self._has_begun:
+            return cast(Result, self._driver.execute(statement, values))
+        # The statements of one request are one transaction. So the limits apply, and cost no round trip.
+        cursor = self._first_request(f"{first_statements(self._options)}; {statement}", values)
+        note_server(self._options, cursor.fetchone()[0])
+        cursor.nextset()
+        return cast(Result, cursor)
+
+    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> None:
+        self._driver.cursor().executemany(statement.replace("?", "%s"), rows)
+
+    def commit(self) -> None:
+        if self._has_begun:
+            self._engine.dialect.do_commit(self._pooled)
+
+    def close(self) -> None:
+        """Rolls back what is not committed."""
+        if not self._pooled.is_valid:
+            return
+        try:
+            self._driver.rollback()
+            self._driver.autocommit = False
+        except self._errors as error:
+            self._pooled.invalidate(error)
+        self._pooled.close()
+
+    def _take(self) -> None:
+        self._pooled = self._engine.raw_connection()
+        self._driver = cast(Any, self._pooled.dbapi_connection)
+        self._driver.patient = is_patient(self._engine)
+        self._driver.autocommit = True  # psycopg's own BEGIN would be a round trip
+
+    def _first_request(self, text: str, values: tuple[Any, ...]) -> Any:
+        """It changes nothing, so it is repeated once if the server has just closed the connection."""
+        try:
+            return self._driver.literal_cursor().execute(text, values)
+        except self._errors:
+            if not self._driver.closed:
+                raise
+        self.close()
+        self._take()
+        return self._driver.literal_cursor().execute(text, values)
+
+
+@contextlib.contextmanager
+def _postgres(engine: Engine, *, together: bool) -> Iterator[Statements]:
+    """With ``together``, all statements are one transaction. Raises SQLAlchemy's errors."""
+    errors = engine.dialect.loaded_dbapi.Error
+    try:
+        with contextlib.closing(_Postgres(engine)) as database:
+            if together:
+                database.begin()
+            yield database
+            database.commit()
+    except errors as error:
+        raise DBAPIError.instance(None, None, error, errors) from None
+
+
 def within(session: Session) -> Statements:
     """The session's transaction. Its statements and the session's rows do not see each other's changes."""
     connection = session.connection()
@@ -83,8 +162,8 @@ def marks(count: int) -> str:
 def plain_transaction(engine: Engine) -> Iterator[Statements]:
     """As ``engine.begin()``, and with the same errors. Blocking."""
     if engine.dialect.name != "sqlite":
-        with engine.begin() as connection:
-            yield _Connected(connection)
+        with _postgres(engine, together=True) as database:
+            yield database
         return
     try:
         # The pool rolls back what is not committed.
@@ -99,7 +178,7 @@ def plain_transaction(engine: Engine) -> Iterator[Statements]:
 
 def look_up(engine: Engine, query: str, *values: object) -> Sequence[Any]:
     """The rows of one query. Blocking. Raises :class:`UnavailableError` (``STORAGE``)."""
-    return run_plain(engine, lambda database: database.execute(query, values).fetchall())
+    return run_single(engine, lambda database: database.execute(query, values).fetchall())
 
 
 def run_plain(engine: Engine, work: Callable[[Statements], T]) -> T:
@@ -109,3 +188,17 @@ def run_plain(engine: Engine, work: Callable[[Statements], T]) -> T:
             return work(database)
     except DBAPIError as error:
         raise failed(error) from None
+
+
+def run_single(engine: Engine, work: Callable[[Statements], T]) -> T:
+    """As :func:`run_plain`, for ``work`` that makes one query. On PostgreSQL, that takes one round trip, not three."""
+    try:
+        with single_query(engine) as database:
+            return work(database)
+    except DBAPIError as error:
+        raise failed(error) from None
+
+
+def single_query(engine: Engine) -> contextlib.AbstractContextManager[Statements]:
+    """As :func:`plain_transaction`, for one query. Several would not see the same view."""
+    return plain_transaction(engine) if engine.dialect.name == "sqlite" else _postgres(engine, together=False)

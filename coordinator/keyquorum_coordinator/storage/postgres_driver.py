@@ -7,6 +7,7 @@ after any lost connection. This module needs the extra ``postgresql``.
 from __future__ import annotations
 
 import os
+import select
 import socket
 import threading
 import time
@@ -15,6 +16,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import psycopg
+from psycopg.pq import TransactionStatus
 from psycopg.types.string import StrDumper
 
 from keyquorum_core.times import duration
@@ -22,6 +24,7 @@ from keyquorum_core.times import duration
 __all__ = ["TimedConnection", "Watchdog", "connect"]
 
 _LOOK_SECONDS: Final = 0.25
+_FRESH_SECONDS: Final = 1.0
 
 
 class Watchdog:
@@ -34,15 +37,10 @@ class Watchdog:
         self._running = False
 
     @contextmanager
-    def watching(self, descriptor: int) -> Iterator[None]:
-        """Limits the request that this block makes on the socket ``descriptor``."""
+    def watching(self, duplicate: socket.socket) -> Iterator[None]:
+        """Limits the request that this block makes on this socket."""
         seconds = self._seconds()
         deadline = time.monotonic() + seconds
-        try:
-            # libpq can close its descriptor at any time, and the number may then belong to another connection.
-            duplicate = socket.socket(fileno=os.dup(descriptor))
-        except OSError as error:
-            raise psycopg.OperationalError(f"cannot use the connection: {error.strerror}") from error
         try:
             self._add(duplicate, deadline)
             yield
@@ -53,7 +51,6 @@ class Watchdog:
         finally:
             with self._lock:
                 self._deadlines.pop(duplicate, None)
-            duplicate.close()
 
     def _add(self, connection: socket.socket, deadline: float) -> None:
         with self._lock:
@@ -80,17 +77,42 @@ class TimedConnection(psycopg.Connection[Any]):
 
     patient = False
     watchdog: Watchdog
+    duplicate: socket.socket
+    """libpq can close its descriptor at any time, and the number may then belong to another connection."""
+    answered_at = 0.0
 
     def commit(self) -> None:
         _ask(self, super().commit)
 
     def rollback(self) -> None:
-        _ask(self, super().rollback)
+        if self.pgconn.transaction_status != TransactionStatus.IDLE:
+            _ask(self, super().rollback)
+
+    def close(self) -> None:
+        super().close()
+        self.duplicate.close()
+
+    def is_fresh(self) -> bool:
+        """Whether the server has just answered, and has sent nothing since, not even the end of the connection."""
+        if self.closed or time.monotonic() > self.answered_at + _FRESH_SECONDS:
+            return False
+        poll = select.poll()
+        poll.register(self.duplicate, select.POLLIN)
+        return not poll.poll(0)
+
+    def literal_cursor(self) -> psycopg.Cursor[Any]:
+        """A cursor that quotes values itself. So one request can have several statements."""
+        return _LiteralCursor(self)
 
 
 def connect(watchdog: Watchdog, *arguments: Any, **options: Any) -> TimedConnection:
     """Takes the arguments of :func:`psycopg.connect`, and raises its errors."""
     connection = TimedConnection.connect(*arguments, **options)
+    try:
+        connection.duplicate = socket.socket(fileno=os.dup(connection.fileno()))
+    except OSError as error:
+        connection.pgconn.finish()
+        raise psycopg.OperationalError(f"cannot use the connection: {error.strerror}") from error
     connection.watchdog = watchdog
     connection.cursor_factory = _Cursor
     connection.server_cursor_factory = _ServerCursor
@@ -101,8 +123,10 @@ def connect(watchdog: Watchdog, *arguments: Any, **options: Any) -> TimedConnect
 def _ask(connection: Any, request: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
     if connection.patient or connection.closed:
         return request(*arguments, **options)
-    with connection.watchdog.watching(connection.fileno()):
-        return request(*arguments, **options)
+    with connection.watchdog.watching(connection.duplicate):
+        result = request(*arguments, **options)
+    connection.answered_at = time.monotonic()
+    return result
 
 
 class _Cursor(psycopg.Cursor[Any]):
@@ -111,6 +135,10 @@ class _Cursor(psycopg.Cursor[Any]):
 
     def executemany(self, *arguments: Any, **options: Any) -> None:
         _ask(self.connection, super().executemany, *arguments, **options)
+
+
+class _LiteralCursor(_Cursor, psycopg.ClientCursor[Any]):
+    pass
 
 
 class _ServerCursor(psycopg.ServerCursor[Any]):

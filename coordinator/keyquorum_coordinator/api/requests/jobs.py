@@ -40,6 +40,7 @@ from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, Releases, load_release
 from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.stored import idempotency
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.held import decisions_for
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, pieces_after
@@ -47,6 +48,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent
 from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, store_with
 from keyquorum_coordinator.jobs.stored.states import FINAL, JobState
 from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore, all_of, load_job
+from keyquorum_coordinator.jobs.stored.uncommitted import upload_awaited
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.epochs import is_retired
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
@@ -86,6 +88,8 @@ class Submission:
     priority: int = 0
     sealed_name: bytes = b""
     only_if_active: bool = False
+    idempotency_tag: bytes = b""
+    idempotency_mac: bytes = b""
 
 
 class JobRequests:
@@ -163,6 +167,7 @@ class JobRequests:
             raise MalformedError(
                 Reason.MALFORMED, "bad size of the job's name", expected=SEALED_SIZE, actual=len(sealed_name)
             )
+        idempotency.check_sizes(given.idempotency_tag, given.idempotency_mac)
         is_new = False
 
         def stands(session: Session) -> None:
@@ -174,6 +179,7 @@ class JobRequests:
 
         try:
             new = replace(await self._admit(peer, manifest, admit), priority=priority, sealed_name=sealed_name)
+            new = replace(new, idempotency_tag=given.idempotency_tag, idempotency_mac=given.idempotency_mac)
             await self.retention.refuse_deleted(new.job_id)
             await self.require_releasable(manifest)
             job = await self.jobs.submit(new, stands)
@@ -254,6 +260,14 @@ class JobRequests:
         """The caller's job. Raises ``NOT_FOUND`` for a missing job and for another owner's."""
         return require_owned(peer, await self.jobs.get(job_id))
 
+    async def with_tag(self, peer: Peer, tag: bytes) -> list[StoredJob]:
+        """The caller's job with this idempotency tag, or none. A committed one outlasts the database."""
+        job = await self.jobs.database.read(lambda session: idempotency.holder_of(session, peer.name, tag))
+        if job is None:
+            return []
+        await self.records.save_if_changed(things.JOB, require_owned(peer, job).job_id)
+        return [job]
+
     async def delete(self, peer: Peer, job_id: str, order: bytes) -> bool:
         """As :meth:`Retention.delete`. Also raises the errors of :meth:`Withdrawals.check_deletion`."""
         try:
@@ -285,6 +299,8 @@ class JobRequests:
                 out[job.job_id] = trouble
             elif job.cancelling:
                 out[job.job_id] = "its worker, which delivers the log and the output so far"
+            elif awaited := upload_awaited(job.state):
+                out[job.job_id] = awaited
         return out
 
     async def open(
@@ -333,8 +349,17 @@ class JobRequests:
         for kind, source in facts_of(job).manifest.options.apart.items():
             await self.artifacts.reuse(job_id, peer.name, kind, source)
 
+        replaced: list[StoredJob] = []
+
+        def take_key(session: Session) -> None:
+            if job.idempotency_tag:
+                replaced[:] = idempotency.replace_rivals(session, job, int(self.clock()))
+
         async def change(record: Also) -> StoredJob:
-            return await self.dispatcher.commit(job, opening, all_of(check, record), bundle)
+            committed = await self.dispatcher.commit(job, opening, all_of(check, take_key, record), bundle)
+            if replaced:
+                self.jobs.heard(replaced)
+            return committed
 
         return await self.saved(await store_with(self.artifacts, job_id, small, change))
 

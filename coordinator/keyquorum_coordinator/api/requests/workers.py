@@ -43,6 +43,10 @@ from keyquorum_runtime.rpc.guard import Peer
 __all__ = ["Enclosed", "WorkerRequests"]
 
 _MAX_CLAIM_WAIT = 300
+_RELEASES_AT_ONCE = 48
+"""More wait for their turn. In a mass start, custodians would otherwise answer too late, and all would ask again."""
+_DELIVERIES_AT_ONCE = 16
+"""Further results wait here. In the database's queue, they would keep out the reports with which workers keep jobs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +76,8 @@ class WorkerRequests:
         self._withdrawals = requests.withdrawals
         self._dispatcher = requests.dispatcher
         self._ranks = requests.ranks
+        self._turns = asyncio.Semaphore(_RELEASES_AT_ONCE)
+        self._deliveries = asyncio.Semaphore(_DELIVERIES_AT_ONCE)
 
     async def claim(
         self, peer: Peer, job_id: str, wait_seconds: int, machine: Machine | None = None, room: Room | None = None
@@ -179,6 +185,18 @@ class WorkerRequests:
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The job's key for the worker that holds it, as :meth:`Releases.to_worker`. ``checked`` is as for
         :meth:`JobRequests.derive`."""
+        async with aclosing(self._release(peer, job_id, evidence, presentation, checked=checked)) as answers:
+            # The turn ends with the first answer, so a worker that does not read cannot keep it.
+            async with self._turns:
+                first = await anext(answers, None)
+            if first is not None:
+                yield first
+            async for each in answers:
+                yield each
+
+    async def _release(
+        self, peer: Peer, job_id: str, evidence: bytes, presentation: bytes, *, checked: bool
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         job = await self._jobs.held(job_id, peer.name)
         if job.cancelling:  # the lease is not renewed, also if the worker ignores the cancellation
             raise StateError(Reason.STATE, f"job {job_id} was cancelled")
@@ -251,7 +269,9 @@ class WorkerRequests:
             reachable = [link.id for link in self._fanout.links.values() if link.connected]
             return await self._dispatcher.turned_down(job, error, reachable, await self._releases.rules(job))
         evidence = record.evidence if record is not None and record.worker == peer.name else None
-        ended = await self._finish(job, statement, error, evidence, enclosed or Enclosed())
+        async with self._deliveries:
+            ended = await self._finish(job, statement, error, evidence, enclosed or Enclosed())
+        await self._requests.saved(ended)
         self._dispatcher.workers.prove(peer.name, job_id)
         return ended
 
@@ -282,7 +302,7 @@ class WorkerRequests:
                 job_id, worker, state, statement, failure or error, said.worker, detail, more.passed, also, job.seat
             )
 
-        return await self._requests.saved(await store_with(self._artifacts, job_id, more.artifacts, change))
+        return await store_with(self._artifacts, job_id, more.artifacts, change)
 
     async def report(
         self,

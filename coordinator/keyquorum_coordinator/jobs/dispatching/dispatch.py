@@ -40,6 +40,8 @@ __all__ = ["Dispatcher"]
 
 _MAX_REASONS = 5
 _MANY = 100
+_AT_ONCE = 32
+"""The most jobs that one transaction hands over. Their workers must soon report, and that needs a transaction too."""
 _PAUSE_EACH = 30e-6  # seconds between two rounds, for each waiting worker
 _LOOK_SECONDS = 5.0  # another coordinator on the same database can't wake this one
 
@@ -202,12 +204,12 @@ class Dispatcher:
                     chosen[worker.name] = job.job_id
                     self._queue.served(job)
                 del free[worker.name]
-                if not free:
+                if not free or len(chosen) == _AT_ONCE:
                     break
         if chosen:
             handed = await self._jobs.hand_over(chosen)
             self._deliver(handed)
-            if len(handed) < len(chosen):  # a job was cancelled or taken meanwhile
+            if len(handed) < len(chosen) or len(chosen) == _AT_ONCE:  # a job was taken meanwhile, or more are ready
                 self._woken.set()
         offers = {worker: jobs for worker, jobs in offers.items() if worker not in chosen and worker in self._waiting}
         seated = await self.gathering.offer(offers, {job_id: job.needs.nodes for job_id, job in gathered.items()})

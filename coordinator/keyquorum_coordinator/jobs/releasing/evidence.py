@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from sqlalchemy import delete, select
@@ -16,7 +17,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.storage.evidence_tables import EvidencePieceRow
 from keyquorum_coordinator.storage.plain import within
 
-__all__ = ["KEPT_DAYS", "find", "forget_old", "keep"]
+__all__ = ["KEPT_DAYS", "find", "forget_old", "keep_all"]
 
 KEPT_DAYS: Final = 400
 _DAY: Final = 86400
@@ -30,7 +31,7 @@ _KEEP: Final = (
 )
 
 
-def keep(document: bytes, now: int, session: Session) -> None:
+def keep_all(documents: Sequence[bytes], now: int, session: Session) -> None:
     pieces: dict[str, bytes] = {}
 
     def link(value: re.Match[bytes]) -> bytes:
@@ -38,9 +39,10 @@ def keep(document: bytes, now: int, session: Session) -> None:
         pieces[name] = value[0]
         return b"\x00" + name.encode()
 
-    outline = _LONG.sub(link, document)
-    pieces[_DOCUMENT + hashlib.sha256(document).hexdigest()] = outline
-    within(session).executemany(_KEEP, [(name, content, now // _DAY) for name, content in pieces.items()])
+    for document in documents:
+        pieces[_DOCUMENT + hashlib.sha256(document).hexdigest()] = _LONG.sub(link, document)
+    if pieces:
+        within(session).executemany(_KEEP, [(name, content, now // _DAY) for name, content in pieces.items()])
 
 
 def find(sha256: str, session: Session) -> bytes:

@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, facts_of
-from keyquorum_coordinator.jobs.releasing.evidence import keep
+from keyquorum_coordinator.jobs.releasing.evidence import keep_all
 from keyquorum_coordinator.jobs.releasing.grants import Grants
 from keyquorum_coordinator.jobs.releasing.runs import decide_runs, lacks_only_runs, runs_of
 from keyquorum_coordinator.jobs.stored import seats
@@ -33,11 +33,13 @@ from keyquorum_coordinator.ledger.outbox import release_id, request_id
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.grouped import GroupedWrites
 from keyquorum_coordinator.storage.plain import Statements, marks, within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
+from keyquorum_core.cache import Cache
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
@@ -65,6 +67,10 @@ _RELEASE = "SELECT worker, leaf, leaf_index, evidence FROM releases WHERE job_id
 _ADD_RELEASE = (
     "INSERT INTO releases (job_id, worker, leaf, leaf_index, evidence, recorded_at) VALUES (?, ?, ?, ?, ?, ?)"
 )
+_HOLDERS = "SELECT job_id, worker FROM jobs WHERE job_id IN ({})"
+_FORGET = ("DELETE FROM receipts WHERE job_id IN ({})", "DELETE FROM releases WHERE job_id IN ({})")
+_BUSY = 4
+"""With so many releases running or just stored, the next records wait a moment to share a transaction."""
 
 _log = logger()
 
@@ -116,6 +122,8 @@ class Releases:
         on_release: Callable[[str, float | None], None] = lambda recipient, seconds: None,
     ) -> None:
         self.grants = Grants(database, clock)
+        self.for_channels: Cache[tuple[str, str, str], tuple[bytes, ReleaseRecord]] = Cache(1024)
+        """The manifest and the latest release of jobs and services with a channel: by id, worker and recipient."""
         self._fanout = fanout
         self._sequencer = sequencer
         self._witnesses = witnesses
@@ -126,6 +134,7 @@ class Releases:
         self._on_release = on_release
         self._tasks: set[asyncio.Task[None]] = set()
         self._recording: dict[str, asyncio.Task[None]] = {}
+        self._writes = GroupedWrites(database, self._store_all, lambda size: size + self._fanout.running >= _BUSY)
 
     async def to_owner(
         self, job: StoredJob, *before: Callable[[], Awaitable[None]], key_request: bytes = b""
@@ -370,7 +379,7 @@ class Releases:
 
     async def _keep_evidence(self, job_id: str, evidence: bytes) -> None:
         try:
-            await self._database.write(partial(keep, evidence, int(self._clock())))
+            await self._writes.write(evidence)
         except KeyquorumError as error:  # an audit then lists this release for every machine
             _log.warning("release.evidence_not_kept", job=job_id, reason=str(error.reason))
 
@@ -443,12 +452,25 @@ class Releases:
         receipts = list(record.receipts.values())
         if not self._qualified(record) or len(receipts) == record.written:
             return  # no quorum, which an owner could not verify (an earlier release still counts), or no new answers
-        now = int(self._clock())
+        self._keep_for_channel(record)
         try:
-            await self._database.write(lambda session: _store(session, record, receipts, now))
+            await self._writes.write((record, receipts))
             record.written = len(receipts)
         except KeyquorumError as error:
             _log.error("release.not_recorded", job=record.job.job_id, reason=str(error.reason))
+
+    def _store_all(self, items: Sequence[bytes | _Answered], session: Session) -> None:
+        """Stores evidence documents and records."""
+        now = int(self._clock())
+        keep_all([each for each in items if isinstance(each, bytes)], now, session)
+        _store(session, [each for each in items if not isinstance(each, bytes)], now)
+
+    def _keep_for_channel(self, record: _Record) -> None:
+        job = record.job
+        if facts_of(job).manifest.options.has_channel:
+            receipts = tuple(record.receipts.values())
+            release = ReleaseRecord(job.worker, record.leaf, record.leaf_index, record.evidence, receipts)
+            self.for_channels[job.job_id, job.worker, Leaf.parse(record.leaf).recipient_sha256] = job.manifest, release
 
 
 class _Record:
@@ -519,17 +541,35 @@ def _receipt(arrival: Arrival, *, with_identity: bool) -> ReceiptRecord:
     )
 
 
-def _store(session: Session, record: _Record, receipts: Sequence[ReceiptRecord], now: int) -> None:
-    job = record.job
-    if job.seat and not _store_rank(session, record, receipts):
+_Answered = tuple[_Record, Sequence[ReceiptRecord]]
+
+
+def _store(session: Session, answered: Sequence[_Answered], now: int) -> None:
+    """A job has at most one of these, because its records are written one after the other."""
+    own = [
+        (record, receipts)
+        for record, receipts in answered
+        if not record.job.seat or _store_rank(session, record, receipts)
+    ]
+    if not own:
         return
     database = within(session)
-    if not database.execute("SELECT 1 FROM jobs WHERE job_id = ? AND worker = ?", (job.job_id, job.worker)).fetchall():
-        return  # the job was taken from this worker meanwhile, so another worker's release will count
-    database.execute("DELETE FROM receipts WHERE job_id = ?", (job.job_id,))
-    database.execute("DELETE FROM releases WHERE job_id = ?", (job.job_id,))
-    database.execute(_ADD_RELEASE, (job.job_id, job.worker, record.leaf, record.leaf_index, record.evidence, now))
-    database.executemany(_ADD_RECEIPT, [(job.job_id, *astuple(each)) for each in receipts])
+    jobs = tuple(record.job.job_id for record, _ in own)
+    holders = dict(map(tuple, database.execute(_HOLDERS.format(marks(len(jobs))), jobs).fetchall()))
+    # If a job was taken from its worker meanwhile, another worker's release will count.
+    own = [(record, receipts) for record, receipts in own if holders.get(record.job.job_id) == record.job.worker]
+    if not own:
+        return
+    jobs = tuple(record.job.job_id for record, _ in own)
+    for statement in _FORGET:
+        database.execute(statement.format(marks(len(jobs))), jobs)
+    database.executemany(
+        _ADD_RELEASE,
+        [(each.job.job_id, each.job.worker, each.leaf, each.leaf_index, each.evidence, now) for each, _ in own],
+    )
+    database.executemany(
+        _ADD_RECEIPT, [(record.job.job_id, *astuple(each)) for record, receipts in own for each in receipts]
+    )
 
 
 def _store_rank(session: Session, record: _Record, receipts: Sequence[ReceiptRecord]) -> bool:

@@ -5,8 +5,10 @@
 - ``states``: the states of a job, and the allowed moves
 - ``moves``: changes to a job's row inside a transaction
 - ``deadlines``: jobs whose time is up
+- ``reports``: stores the reports that say something new, many in one transaction
 - ``heartbeats``: reports that say nothing new
 - ``uncommitted``: uncommitted jobs, and the limit of unfinished jobs
+- ``idempotency``: of the jobs with one idempotency key, only one is committed
 - ``leaves``: the ledger's leaves about jobs
 - ``artifacts``: encrypted uploads and results
 - ``uploads``: an upload in progress

@@ -151,6 +151,7 @@ class ArtifactStore:
         """Let a job use the artifact ``kind`` of the committed job ``source`` of the same owner, or check that it has
         its own. Raises :class:`StateError` (``NOT_FOUND``)."""
         own = select(JobRow.job_id).where(JobRow.job_id == source, JobRow.owner == owner, JobRow.opening.is_not(None))
+        own = own.where(JobRow.deleted.is_(None))
         present = set(await self.in_time(self.paths(source, kind))) if source else set()
 
         def work(session: Session) -> bool:

@@ -20,6 +20,10 @@ __all__ = ["Deadlines"]
 
 _TAKEN_SECONDS: Final = 10
 """How long a worker may take to report that it has received a job. Then the next one gets it."""
+_MASS_START: Final = 8
+"""If so many workers owe that report together, the cause of a delay is load. They then get the whole timeout."""
+_REPORTS_PER_SECOND: Final = 400
+"""How many repeated reports a coordinator wants to get."""
 _DELIVERY_SECONDS: Final = 3600
 """How long a worker may take to deliver the output of a cancelled job."""
 
@@ -34,7 +38,8 @@ _SILENT: Final = (
 ) & ~select(SeatRow.rank).where(SeatRow.job_id == JobRow.job_id).exists()
 _LOST: Final = seats.at_work().where(SeatRow.heartbeat_at < bindparam("rank_silent_since"))
 _ANY_DUE_OR_LOST: Final = select(_LOST.exists() | select(JobRow.job_id).where(_DUE).exists())
-_SILENT_HOLDERS: Final = select(JobRow.job_id, JobRow.worker, JobRow.state).where(_SILENT)
+_CLAIMED: Final = select(JobRow.job_id).where(JobRow.state == JobState.CLAIMED).limit(_MASS_START)
+_SILENT_HOLDERS: Final = select(JobRow.job_id, JobRow.worker, JobRow.state, JobRow.heartbeat_at).where(_SILENT)
 
 
 class Deadlines:
@@ -51,6 +56,10 @@ class Deadlines:
     def touch(self, job_id: str, worker: str) -> None:
         self._seen[job_id, worker] = self._clock()
 
+    def report_pause(self) -> int:
+        """The seconds that workers may wait between two reports that say nothing new. It grows with the fleet."""
+        return min(len(self._seen) // _REPORTS_PER_SECOND, self._timeout // 2)
+
     async def sweep(self) -> list[StoredJob]:
         """Take jobs from silent workers, and expire jobs whose time window is over. Returns the changed jobs."""
         now = int(self._clock())
@@ -58,9 +67,15 @@ class Deadlines:
 
         seen = dict(self._seen)
 
-        def overdue(job_id: str, worker: str | None, state: str) -> bool:
-            latest = max(self._started, seen.get((job_id, worker or ""), 0))
-            return latest < now - self._patience(state)
+        hasty = True
+
+        def patience(job_id: str, worker: str | None, state: str) -> int:
+            # Another coordinator may have given out the job, and have the first report in its queue, or be restarting.
+            return self._patience(state) if hasty and (job_id, worker) in seen else self._timeout
+
+        def overdue(job_id: str, worker: str | None, state: str, stored_at: int | None) -> bool:
+            latest = max(self._started, seen.get((job_id, worker or ""), 0), stored_at or 0)
+            return latest < now - patience(job_id, worker, state)
 
         since = now - self._timeout
         times = {
@@ -72,9 +87,10 @@ class Deadlines:
         }
 
         def look(session: Session) -> bool:
-            if session.scalar(_ANY_DUE_OR_LOST, times):
-                return True
-            return any(overdue(*row) for row in session.execute(_SILENT_HOLDERS, times))
+            nonlocal hasty
+            silent = session.execute(_SILENT_HOLDERS, times).all()
+            hasty = not silent or len(session.execute(_CLAIMED).all()) < _MASS_START
+            return bool(session.scalar(_ANY_DUE_OR_LOST, times)) or any(overdue(*row) for row in silent)
 
         def work(session: Session) -> list[StoredJob]:
             out = []
@@ -82,8 +98,8 @@ class Deadlines:
                 moves.move(session, row, JobState.EXPIRED, now, "", moves.expired(row, now))
                 out.append(job_of(row))
             for row in session.scalars(select(JobRow).where(_SILENT), times):
-                if overdue(row.job_id, row.worker, row.state):
-                    moves.take_away(session, row, now, self._patience(row.state))
+                if overdue(row.job_id, row.worker, row.state, row.heartbeat_at):
+                    moves.take_away(session, row, now, patience(row.job_id, row.worker, row.state))
                     out.append(job_of(row))
             ranks = {each.job_id: f"rank {each.rank} on {each.worker}" for each in session.scalars(_LOST, times)}
             for job_id, rank in ranks.items():

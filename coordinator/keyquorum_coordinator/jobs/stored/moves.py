@@ -106,7 +106,13 @@ def row_of(session: Session, job_id: str) -> JobRow:
 
 
 def not_found(job_id: str) -> StateError:
-    return StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26])
+    step = "`keyquorum job list` shows your jobs."
+    return StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26], next_step=step)
+
+
+def lost(job_id: str) -> StateError:
+    step = "Submit it again, or ask the coordinator's admin to put back a newer copy of the store."
+    return StateError(Reason.NOT_FOUND, "no such job: the coordinator has lost it", actual=job_id[:26], next_step=step)
 
 
 def move(

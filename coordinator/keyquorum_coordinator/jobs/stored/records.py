@@ -33,6 +33,8 @@ class StoredJob:
     cancelling: bool = False
     """Whether the owner has cancelled it, and its worker still delivers the log and the output."""
     sealed_name: bytes = b""
+    idempotency_tag: bytes = b""
+    idempotency_mac: bytes = b""
     rank: int = 0
     seat: str = ""
     """Set if this is the job as one of its ranks has it. ``worker`` is then the worker of that rank."""
@@ -69,6 +71,8 @@ def job_of(row: JobRow) -> StoredJob:
         priority=-row.niceness,
         cancelling=row.cancelling is not None,
         sealed_name=row.sealed_name or b"",
+        idempotency_tag=row.idempotency_tag or b"",
+        idempotency_mac=row.idempotency_mac or b"",
     )
 
 

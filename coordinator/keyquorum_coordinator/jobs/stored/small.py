@@ -23,6 +23,7 @@ from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_coordinator.storage.rows import add_row
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.job.manifest import SMALL_BYTES
+from keyquorum_runtime.waiting import to_the_end
 
 __all__ = ["SMALL_BYTES", "Places", "places_of", "read_small", "states_of", "store_with"]
 
@@ -64,10 +65,8 @@ async def store_with(
         async with _storing(store, job_id, small) as record:
             return await change(record)
 
-    task = asyncio.create_task(work())
-    task.add_done_callback(lambda done: done.cancelled() or done.exception())
     # By hanging up before the record, a caller could fill the store with objects that no limit counts.
-    return await asyncio.shield(task)
+    return await to_the_end(work())
 
 
 @contextlib.asynccontextmanager

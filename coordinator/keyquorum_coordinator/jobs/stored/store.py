@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 from sqlalchemy import bindparam, func, select, tuple_
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import moves, seats, uncommitted
+from keyquorum_coordinator.jobs.stored import idempotency, moves, reports, seats, uncommitted
 from keyquorum_coordinator.jobs.stored.deadlines import Deadlines
 from keyquorum_coordinator.jobs.stored.heartbeats import Heartbeats
 from keyquorum_coordinator.jobs.stored.interim import drop_pieces
@@ -32,17 +32,21 @@ from keyquorum_coordinator.jobs.stored.states import (
 )
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, EventRow, JobRow
+from keyquorum_coordinator.storage.grouped import GroupedWrites
+from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.plain import Statements, marks, within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_coordinator.storage.rows import add_row, by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.statements import Opening
 from keyquorum_core.leaves.types import JobSubmitted
+from keyquorum_runtime.waiting import to_the_end
 
 __all__ = ["Also", "JobStore", "NewJob", "all_of", "load_job"]
 
 MAX_EVENTS_PER_READ = 200
 _MAX_COUNTED = 10_000
+_BUSY = 4  # after a transaction with this many reports, the next one waits for more
 _OWNER_FIRST_SECONDS = 0.01  # the leaf about a job's end lets the answer to the waiting owner go first
 # The states that a worker reports. "downloading" belongs to the end of attesting and is shown in the event's detail.
 _REPORTED = {
@@ -90,6 +94,8 @@ class NewJob:
     leaf: JobSubmitted
     priority: int = 0
     sealed_name: bytes = b""
+    idempotency_tag: bytes = b""
+    idempotency_mac: bytes = b""
 
 
 class JobStore:
@@ -111,6 +117,7 @@ class JobStore:
         self._clock = clock
         self._deadlines = Deadlines(database, clock, worker_timeout)
         self._heartbeats = Heartbeats(database, clock)
+        self._reports = GroupedWrites(database, self._store_reports, lambda size: size >= _BUSY)
         self._max_open = max_open_jobs_per_owner
         self._on_leaf = on_leaf
         # Weak references: an event disappears with its last waiter, also for a job that never changes again.
@@ -127,22 +134,23 @@ class JobStore:
 
     async def get(self, job_id: str) -> StoredJob:
         """The job. Raises :class:`StateError` (``NOT_FOUND``)."""
-        return await self.database.read_plain(lambda database: load_job(database, job_id))
+        return await self.database.read_single(lambda database: load_job(database, job_id))
 
     async def of_owner(self, owner: str, limit: int, after: str, most_bytes: int) -> tuple[list[StoredJob], bool]:
         """A page of the owner's jobs, newest first, and whether more follow.
 
         It begins behind the job ``after``, and ends at ``limit`` jobs or at ``most_bytes`` of their documents."""
-        newest = JobRow.created_at.desc(), JobRow.job_id.desc()
+        order = JobRow.created_at, JobRow.created_micros, JobRow.job_id
+        newest = [column.desc() for column in order]
         size = func.length(JobRow.manifest) + func.coalesce(func.length(JobRow.opening), 0)
 
         def work(session: Session) -> tuple[list[StoredJob], bool]:
-            query = select(JobRow.job_id, size).where(JobRow.owner == owner).order_by(*newest)
+            query = select(JobRow.job_id, size).where(JobRow.owner == owner, JobRow.deleted.is_(None)).order_by(*newest)
             if after:
                 last = by_key(session, JobRow, after)
                 if last is None or last.owner != owner:
                     raise StateError(Reason.NOT_FOUND, "no such job", actual=after[:26])
-                query = query.where(tuple_(JobRow.created_at, JobRow.job_id) < (last.created_at, last.job_id))
+                query = query.where(tuple_(*order) < (last.created_at, last.created_micros, last.job_id))
             found = session.execute(query.limit(limit + 1)).all()
             before = accumulate((row[1] for row in found), initial=0)
             page = [row[0] for row, used in zip(found[:limit], before, strict=False) if used < most_bytes]
@@ -201,14 +209,15 @@ class JobStore:
         """Store a job. If the job exists, it is returned unchanged.
 
         ``may`` is called in the transaction, and raises for a job that is not allowed. Raises
-        :class:`UnavailableError` (``QUOTA``)."""
-        now = self._now()
+        :class:`UnavailableError` (``QUOTA``), and :class:`StateError` (``EXISTS``) if its idempotency key is used."""
+        now, micros = divmod(int(self._clock() * 1_000_000), 1_000_000)
 
         def work(session: Session) -> StoredJob:
             known = copies(within(session), JobRow, "job_id = ?", new.job_id)
             if known:
                 return job_of(known[0])
             may(session)
+            idempotency.require_free(session, new.owner, new.idempotency_tag)
             uncommitted.require_room(session, new.owner, self._max_open, now)
             add_row(
                 within(session),
@@ -221,11 +230,14 @@ class JobStore:
                 manifest=new.manifest,
                 attempts=0,
                 created_at=now,
+                created_micros=micros,
                 updated_at=now,
                 not_after=new.not_after,
                 last_event=1,
                 niceness=-new.priority,
                 sealed_name=new.sealed_name or None,
+                idempotency_tag=new.idempotency_tag or None,
+                idempotency_mac=new.idempotency_mac or None,
             )
             add_row(within(session), EventRow, job_id=new.job_id, sequence=1, time=now, state="submitted", detail="")
             enter(session, new.leaf, new.job_id)
@@ -296,7 +308,7 @@ class JobStore:
 
     async def is_clear(self, worker: str) -> bool:
         """Whether the worker has no job, rank, offer or quarantine. Then there is nothing to :meth:`resume`."""
-        return await self.database.read_plain(lambda database: _is_clear(database, worker))
+        return await self.database.read_single(lambda database: _is_clear(database, worker))
 
     async def resume(self, worker: str, running: Collection[str] = ()) -> StoredJob | None:
         """A job that the worker holds but is not ``running``, or None. A worker that asks for it was restarted.
@@ -456,28 +468,31 @@ class JobStore:
         """Store a worker's report, after the states that it has ``passed``.
 
         Returns the job, or None if the worker must give it up. A report of a state that the job has already left only
-        counts as a sign of life."""
-        steps = [*_steps(passed), _step(state, detail)]
+        counts as a sign of life. The report is stored also if its worker hangs up: under load, each one would."""
+        report = reports.Report(job_id, worker, [*_steps(passed), _step(state, detail)], keeps_output, seat)
         self.touch(job_id, worker)  # also if the database does not answer
-        now = self._now()
 
-        def work(session: Session) -> tuple[StoredJob | None, bool]:
-            row = moves.row_of(session, job_id)
-            if row.worker != worker or row.state not in HELD:
-                return None, False
-            # A worker with the first rank's name could use up attempts, or make a cancellation discard the output.
-            if seats.outdated(session, job_id, seat):
-                return None, False
-            row.heartbeat_at, row.keeps_output = now, keeps_output
-            changed = moves.pass_through(session, row, steps, now)
-            return job_of(row), changed
+        async def store() -> StoredJob | None:
+            stored = await self._reports.write(report)
+            if report not in stored:
+                raise moves.not_found(job_id)
+            job, changed = stored[report]
+            if changed:
+                self.notify(job_id)
+            if job is not None:
+                self._heartbeats.stored(job, (state, detail, keeps_output, seat))
+            return job
 
-        job, changed = await self.database.write(work)
-        if changed:
-            self.notify(job_id)
-        if job is not None:
-            self._heartbeats.stored(job, (state, detail, keeps_output, seat))
-        return job
+        return await to_the_end(store())
+
+    def _store_reports(
+        self, group: Sequence[reports.Report], session: Session
+    ) -> dict[reports.Report, tuple[StoredJob | None, bool]]:
+        return reports.store_all(group, session, self._now())
+
+    def report_pause(self) -> int:
+        """See :meth:`Deadlines.report_pause`."""
+        return self._deadlines.report_pause()
 
     async def repeats(
         self, job_id: str, worker: str, state: str, detail: str, keeps_output: bool = False, seat: str = ""
@@ -612,7 +627,10 @@ def _commit(session: Session, job_id: str, opening: bytes, also: Also, now: int)
 def load_job(database: Statements, job_id: str) -> StoredJob:
     """Raises :class:`StateError` (``NOT_FOUND``)."""
     rows = copies(database, JobRow, "job_id = ?", job_id)
-    if not rows:
+    loss = "SELECT 1 FROM losses WHERE kind = ? AND id = ?"
+    if not rows and database.execute(loss, (things.JOB.name, job_id)).fetchall():
+        raise moves.lost(job_id)
+    if not rows or rows[0].deleted:
         raise moves.not_found(job_id)
     return job_of(rows[0])
 

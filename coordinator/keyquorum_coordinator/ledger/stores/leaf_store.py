@@ -23,7 +23,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from keyquorum_coordinator.ledger.stores.sql_store import SqlStore
 from keyquorum_coordinator.storage.engine import lock_key
-from keyquorum_coordinator.storage.plain import Statements, marks, plain_transaction
+from keyquorum_coordinator.storage.plain import Statements, marks, plain_transaction, single_query
 from keyquorum_core.errors import Reason, StateError
 
 __all__ = ["FORMAT", "LeafStore", "MovedError", "Stored"]
@@ -167,12 +167,12 @@ class LeafStore(SqlStore):
 
     def leaves(self, first: int, last: int) -> list[bytes]:
         """Leaves ``first`` … ``last`` - 1. Leaves that are already in tiles, or not written yet, are left out."""
-        with self._errors(), plain_transaction(self._engine) as connection:
+        with self._errors(), single_query(self._engine) as connection:
             return [bytes(leaf) for (leaf,) in connection.execute(_LEAVES, (first, last)).fetchall()]
 
     def number_of(self, request_id: bytes) -> int | None:
         """The number of the leaf with this request id. None if there is none."""
-        with self._errors(), plain_transaction(self._engine) as connection:
+        with self._errors(), single_query(self._engine) as connection:
             return self._find(connection, [request_id]).get(request_id)
 
     # -- writing ------------------------------------------------------------------------------------------------------
@@ -202,8 +202,8 @@ class LeafStore(SqlStore):
         a restored backup, or a replica that took over. Empty for SQLite, whose file belongs to this coordinator."""
         if self._engine.dialect.name != "postgresql":
             return ""
-        with self._errors(), self._engine.begin() as connection:
-            return str(connection.exec_driver_sql(f"SELECT {_SERVER}").scalar())
+        with self._errors(), single_query(self._engine) as connection:
+            return str(connection.execute(f"SELECT {_SERVER}").fetchall()[0][0])
 
     def adopt(self, head: int, leaves: Sequence[bytes], request_ids: Sequence[bytes | None]) -> None:
         """Store leaves that were lost, in one transaction, with their request ids as far as they are known. Raises

@@ -1,0 +1,72 @@
+"""Keeps owners' signed copies of their stocks of slots in the object store (docs/spec/small-ciphertext.md).
+
+A copy has no secret, and only its signer verifies it. Each caller has one copy for each scope, which the next replaces.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+from keyquorum_coordinator.storage.objects import ObjectStorage, stored
+from keyquorum_core.encoding.names import KEY_ID, check, within
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.release.stock_copy import MAX_STOCK_COPY
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.guard import Peer
+
+__all__ = ["Stocks"]
+
+_MAX_COPIES: Final = 4096
+"""Of one caller."""
+_SCOPE_BYTES: Final = 32
+
+
+class Stocks:
+    """The objects are ``stocks/OWNER/KEY/NAME/CALLER.SCOPE``. Owner and caller are digests of their names."""
+
+    def __init__(self, objects: ObjectStorage) -> None:
+        self._objects = objects
+
+    async def exchange(self, peer: Peer, request: pb.StockRequest) -> bytes:
+        """Keep the request's copy, or else return the one that is kept. Raises ``QUOTA`` and ``STORAGE``."""
+        check(KEY_ID, request.key_id, "key id")
+        check(KEY_ID, request.name, "name")
+        within(len(request.scope), "size of the scope", _SCOPE_BYTES, _SCOPE_BYTES)
+        within(len(request.stock), "size of the stock", 0, MAX_STOCK_COPY)
+        if peer.delegation is not None:
+            peer.delegation.require_key(request.key_id)
+            peer.delegation.require_name(request.name)
+        # A member of a team must not replace the copies of the others.
+        caller = _digest(peer.actor)
+        path = f"{_folder(peer.name)}/{request.key_id}/{request.name}/{caller}.{request.scope.hex()}"
+        if not request.stock:
+            return await stored(self._read, path)
+        await stored(self._write, path, request.stock, _folder(peer.name), caller)
+        return b""
+
+    async def names(self, owner: str, key_id: str) -> list[str]:
+        """The names under which this owner has copies for this key. Raises ``STORAGE``."""
+        check(KEY_ID, key_id, "key id")
+        return sorted(await stored(self._objects.folders, f"{_folder(owner)}/{key_id}"))
+
+    def _read(self, path: str) -> bytes:
+        try:
+            return self._objects.get(path, 0, MAX_STOCK_COPY)
+        except FileNotFoundError:
+            return b""
+
+    def _write(self, path: str, stock: bytes, folder: str, caller: str) -> None:
+        if not self._objects.exists(path):
+            copies = sum(f"/{caller}." in each for each in self._objects.paths(folder))
+            if copies >= _MAX_COPIES:
+                raise RefusedError(Reason.QUOTA, "you have too many stocks", expected=f"at most {_MAX_COPIES}")
+        self._objects.put(path, stock)
+
+
+def _folder(owner: str) -> str:
+    return f"stocks/{_digest(owner)}"
+
+
+def _digest(name: str) -> str:
+    return hashlib.sha256(name.encode()).hexdigest()[:32]
