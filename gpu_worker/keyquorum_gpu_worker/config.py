@@ -76,6 +76,8 @@ class WorkerConfig:
     """Private networks in which the destinations of jobs may be."""
     nodes: NetworkSettings = field(default_factory=NetworkSettings)
     """How the ranks of a job on several machines reach this one."""
+    other_coordinators: tuple[tuple[str, str], ...] = ()
+    """The names and addresses of coordinators at which channels also wait for callers."""
 
 
 def load_config(directory: Path) -> WorkerConfig:
@@ -111,6 +113,7 @@ def load_config(directory: Path) -> WorkerConfig:
         region=fields.text("region", max_length=32) if "region" in fields else "",
         egress_networks=_networks(fields, "egress_networks"),
         nodes=NetworkSettings.read(fields.object("nodes") if "nodes" in fields else None, coordinator),
+        other_coordinators=_coordinators(fields, "other_coordinators"),
     )
     fields.done()
     names.check(names.PRINCIPAL, config.name, "worker name")
@@ -129,6 +132,17 @@ def _source(name: str, section: Fields, base: Path) -> Callable[[], EvidenceSour
     source: Callable[[], EvidenceSource]
     (source,) = (each.from_section(section, base) for each in module.SOURCES if each.type == name)
     return source
+
+
+def _coordinators(fields: Fields, name: str) -> tuple[tuple[str, str], ...]:
+    found = []
+    for entry in fields.texts(name, max_items=16) if name in fields else ():
+        coordinator, _, address = entry.partition("=")
+        if not (names.PRINCIPAL.fullmatch(coordinator) and address.rpartition(":")[2].isdigit()):
+            message = f"{CONFIG_NAME}: bad member {name!r}"
+            raise MalformedError(Reason.MALFORMED, message, expected="NAME=HOST:PORT", actual=entry[:100])
+        found.append((coordinator, address))
+    return tuple(found)
 
 
 def _networks(fields: Fields, name: str) -> tuple[IPv4Network | IPv6Network, ...]:

@@ -29,6 +29,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.job.manifest import ArtifactDigest
 from keyquorum_core.job.ranks import kind_of
 from keyquorum_core.operators.roster import Roster, require_in_date
+from keyquorum_gpu_worker.attempt.channel import JobChannel
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.execution import Execution, head_start_for
 from keyquorum_gpu_worker.attempt.interim import Interim
@@ -157,6 +158,7 @@ class _Work:
         self._windows = () if self._seat or surroundings.beside_others else tuple(to_verify(job).window_statements)
         self._meeting: Meeting | None = None
         self._head_start: HeadStart | None = None
+        self._renew_now = asyncio.Event()
         self._stop = stop
         self._lost = lost
         self._lose = lose
@@ -252,13 +254,18 @@ class _Work:
         """Run the job while the lease is renewed. Returns its encrypted artifacts; ``files`` closes them. Afterwards,
         there is no plaintext any more."""
         lease = self._stop.lease = JobLease(grant, self._with.lease_clock)
-        tasks = [asyncio.create_task(self._keep(lease, documents, keys, key))]
+        channel = None
+        if documents.manifest.options.has_channel and self._meeting is None:
+            channel = JobChannel(self._with, documents, keys, lease, self._renew_now)
+        tasks = [asyncio.create_task(self._keep(lease, documents, keys, key, channel))]
+        if channel is not None:
+            tasks.append(asyncio.create_task(channel.run()))
         try:
             signer = keys.identity.public.fingerprint
             live = self._with, self._job, documents, signer, beat, self._telemetry
             work = self._with, documents, key, end, beat, self._stop, self._telemetry
             if (meeting := self._meeting) is None:
-                execution = Execution(*work, Interim(*live), self._data, self._head_start)
+                execution = Execution(*work, Interim(*live), self._data, self._head_start, channel)
             else:
                 tasks.append(asyncio.create_task(self._attend(meeting, lease)))
                 execution = RankExecution(meeting, *work, RankInterim(*live, meeting), self._data)
@@ -281,7 +288,9 @@ class _Work:
     async def _attend(self, meeting: Meeting, lease: JobLease) -> None:
         self._lose(await meeting.attend(lease, self._data.inputs))
 
-    async def _keep(self, lease: JobLease, documents: JobDocuments, keys: JobKeys, key: DerivedKey) -> None:
+    async def _keep(
+        self, lease: JobLease, documents: JobDocuments, keys: JobKeys, key: DerivedKey, channel: JobChannel | None
+    ) -> None:
         """Renew the lease until it ends, then stop the job."""
         around = self._with
 
@@ -295,6 +304,9 @@ class _Work:
                 again.key.key_check, key.key_check
             ):  # the opening's key check already ensures this
                 raise RefusedError(Reason.BLAME, "the custodians' shares for the renewal give a different key")
+            if channel is not None:
+                channel.roster = roster
+                channel.end.leased()
             return grant
 
         def said(event: str, values: dict[str, object]) -> None:
@@ -302,7 +314,7 @@ class _Work:
             shown = {name: v for name, v in values.items() if name in _TOLD and isinstance(v, str | int)}
             self._telemetry.note("lease-renewed" if "renewals" in values else "lease-not-renewed", shown)
 
-        self._lose(await keep(lease, renew, said, clock=around.lease_clock))
+        self._lose(await keep(lease, renew, said, clock=around.lease_clock, soon=self._renew_now))
 
     async def _newest_roster(self) -> Roster:
         around = self._with
@@ -422,7 +434,8 @@ class _Work:
 
         If the coordinator was killed after it forwarded the shares, but before it recorded the release, it has no
         record of this worker's release. It then refuses the statement, because the owner could not verify it. The
-        worker repeats the release for the same keys with a new challenge, because the old one has expired.
+        worker repeats the release for the same keys with a new challenge, because the old one has expired. Only then
+        does the coordinator take the telemetry.
         """
         link = self._with.link
         request = pb.CompleteRequest(job_id=self._job_id, statement=end.statement, seat=self._seat)
@@ -443,6 +456,7 @@ class _Work:
                     "the coordinator has no record of the release; asking for the key again", error.as_dict()
                 )
                 await self._obtain_key(documents, keys, await self._newest_roster())
+                await self._telemetry.drain(self._with.telling_seconds)
             else:
                 return
         ignored(await link.unary(link.workers.Complete, request))

@@ -14,4 +14,5 @@ See docs/guides/owner/services.md.
 - ``confinement``: starts the service's command
 - ``footprint``: keeps the memory small
 - ``folder``: the folder in memory, and its erasure
+- ``port``: connects a channel to the command's port
 """

@@ -8,10 +8,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NoReturn
 
-from keyquorum_core.crypto.hpke import suite_of
+from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.datasets.parts import DataInput, Parts, SameKeys, job_inputs
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest, job_id, open_manifest, peek_manifest, subject
+from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import LeaseTerms
@@ -67,6 +68,15 @@ class Leasing:
         """Why the latest request for a lease has failed, or has no quorum yet. None after a lease."""
         self.link = Link(self.config, self._rosters.current, load_tls(config))
         self._stub = ServicesStub(self.link.channel)
+
+    @property
+    def roster(self) -> Roster:
+        return self._rosters.current
+
+    @property
+    def recipient(self) -> RecipientKey:
+        """The key that the evidence for the fetched version names."""
+        return self._keys.recipient
 
     async def fetch(self, wanted: str) -> bytes:
         """Set :attr:`manifest` and :attr:`binding`. Returns the encrypted bundle, which is not verified yet."""

@@ -14,6 +14,7 @@ import time
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -33,13 +34,16 @@ from keyquorum_gpu_worker.agent.footprint import return_memory
 from keyquorum_gpu_worker.agent.http_interface import SecretServer
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.agent.packages import install_packages, require_python
+from keyquorum_gpu_worker.agent.port import connect_to_command
 from keyquorum_gpu_worker.agent.settings import Access, Settings
 from keyquorum_gpu_worker.config import WorkerConfig
+from keyquorum_gpu_worker.coordinator.channels import ChannelEnd, Program
 from keyquorum_gpu_worker.jail.specification import PATH, choose_user, device_groups, gpu_devices, interpreter_folders
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, boottime, keep
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.timestamps import moment
+from keyquorum_runtime.waiting import end_tasks
 
 __all__ = ["AgentSession", "Exec", "command_of"]
 
@@ -120,6 +124,8 @@ class AgentSession:
         self._secrets = SecretServer({}, self._over)
         self._renew_now = asyncio.Event()
         self._command_stopped = asyncio.Event()
+        self._channels: ChannelEnd | None = None
+        self._serving: asyncio.Task[None] | None = None
         self._started = False
         self._earlier_until = math.inf
         """During an update, the end of the earlier version's lease. Its plaintext must not stay any longer."""
@@ -253,7 +259,7 @@ class AgentSession:
         if not manifest.options.private:  # a mistake in agent.toml then causes no release
             placements(manifest, wanted, access)
         parts, grant = await leasing.lease()
-        self._lease = JobLease(grant)
+        lease = self._lease = JobLease(grant)
         self._extend(grant)
         self._renew_now.clear()
         self._spawn(self._keep(self._lease))
@@ -281,12 +287,23 @@ class AgentSession:
             write_code(top / "code", contents, access)
             packages = await self._install(user)
             self._tell(command=asdict(command_of(manifest, asked, contents, top, user, packages)))
+            if manifest.service.port and not lease.over:
+                self._open_channels(lease, manifest.service.port, user)
         elif not earlier:
             await self._serve()
         self._started = True
         event = "service updated" if earlier else "service started"
         self._log.info(event, id=leasing.binding.job_id, lease_seconds=grant.terms.seconds)
         asyncio.get_running_loop().call_soon(return_memory)
+
+    def _open_channels(self, lease: JobLease, port: int, user: int | None) -> None:
+        """Channels belong to one version. They end with its lease, before the next version's command can start."""
+        leasing = self._leasing
+        connect = partial(connect_to_command, port, user)
+        program = Program(leasing.binding, leasing.recipient, None, connect, lambda: lease.over or self._over())
+        self._channels = ChannelEnd(leasing.link, lambda: leasing.roster, program, self._renew_now)
+        self._spawn(self._channels.run())
+        self._serving = self._tasks[-1]
 
     def _over(self) -> bool:
         return self._end.done() or boottime() >= self._until
@@ -303,12 +320,16 @@ class AgentSession:
         def said(event: str, values: dict[str, object]) -> None:
             if "renewals" in values:
                 self._extend(lease.grant)
+                if self._channels is not None:
+                    self._channels.leased()
                 return_memory()
             if values.get("reason") == Reason.REVOKED:  # an update needs no step, and otherwise the last error has it
                 values = {name: each for name, each in values.items() if name != "next_step"}
             self._log.info(event, **values)
 
         why = await keep(lease, renew, said, look=5.0, soon=self._renew_now)
+        if self._serving is not None:
+            await end_tasks([self._serving])
         refused, earlier = why.details.get("refused_with"), self._leasing.binding.job_id
         if not refused:  # the keeper's deadline has come, too
             return

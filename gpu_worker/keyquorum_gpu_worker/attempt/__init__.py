@@ -11,4 +11,5 @@
 - ``ranks``: one rank of a job on several machines
 - ``snapshot``: encrypts a folder that the job may be changing
 - ``holding``: encrypts a result to the data's owners
+- ``channel``: leads the owner's channel to the job
 """

@@ -81,6 +81,9 @@ class JobData:
         reviewers = _reviewers(grants, parts.headers)
         if reviewers and options.egress:  # a connection would carry the data past the review
             raise RefusedError(Reason.GRANT, "a grant has the results reviewed, so it allows no connections")
+        # Custodians of an earlier release take the channel's name for an ordinary egress.
+        if grants and options.has_channel:
+            raise RefusedError(Reason.GRANT, "no grant covers calls to a running job")
         # The job would choose which blocks it reads, and so send the data to whoever watches the store.
         if options.stream and (reviewers or _limits(grants) is not None):
             raise RefusedError(

@@ -7,14 +7,17 @@ import io
 import signal
 import tempfile
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from typing import BinaryIO, cast
 
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
+from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import SMALL_BYTES, Manifest
 from keyquorum_gpu_worker.attempt.bundle import find_bundle, revealed, stored_apart
+from keyquorum_gpu_worker.attempt.channel import JobChannel
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.holding import Holder
 from keyquorum_gpu_worker.attempt.interim import Interim
@@ -67,7 +70,9 @@ class Execution:
         interim: Interim,
         data: JobData,
         head_start: HeadStart | None = None,
+        channel: JobChannel | None = None,
     ) -> None:
+        self._channel = channel
         self._head_start = head_start
         self._with = around
         self._documents = documents
@@ -224,6 +229,8 @@ class Execution:
     async def _run(self, folder: ScratchFolder, user: int | None, environment: Environment) -> JobRun:
         manifest = self._documents.manifest
         setup = Setup(gpus=take_gpus(self._with.gpus, manifest.resources.gpus), mounts=self._data.mounts)
+        if self._channel is not None:
+            setup = replace(setup, egress={CHANNEL: self._channel.serve})
         # The job runs in a thread. This always waits until the thread ends, so that no job outlives its folder.
         running = asyncio.get_running_loop().run_in_executor(
             None,

@@ -12,4 +12,5 @@
 - ``block_cache``: keeps blocks of data sets on disk for the next job
 - ``heartbeat``: reports a job's progress, and asks whether it may continue
 - ``telemetry``: sends encrypted measurements to a job's owner
+- ``channels``: waits for callers, and shows them the lease
 """

@@ -23,11 +23,14 @@ from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.certificates import dns_name
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
-__all__ = ["PATIENCE_SECONDS", "Link"]
+__all__ = ["PATIENCE_SECONDS", "QUEUE_SECONDS", "Link"]
 
 
 PATIENCE_SECONDS = 120.0
 """How long the coordinator may be unreachable during a job before the worker gives up the job."""
+QUEUE_SECONDS = 60.0
+"""The deadline of reports and telemetry. A busy coordinator accepts calls in the order of their arrival. So if a call's
+deadline is shorter than that queue, each repetition expires in it too."""
 _TRANSIENT = (*BROKEN, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 

@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Self
 
 from keyquorum_core.errors import KeyquorumError, UnavailableError
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import may_pass
@@ -21,6 +21,8 @@ __all__ = ["GATHER_SECONDS", "HEARTBEAT_SECONDS", "Heartbeat"]
 
 HEARTBEAT_SECONDS = 5.0
 GATHER_SECONDS = 0.25
+_LONGEST_PAUSE = 60
+"""The most seconds between two reports, if the coordinator of a large fleet asks for fewer."""
 
 
 class Heartbeat:
@@ -105,6 +107,7 @@ class Heartbeat:
         while True:
             if self._gather and self._unreported:
                 await set_within(self._urgent, self._gather)
+            pause = self._every
             try:
                 response = await self._report()
             except KeyquorumError as error:
@@ -114,12 +117,13 @@ class Heartbeat:
                     return
             else:
                 if not (response.proceed or self._ending):
-                    self._lost("the job was cancelled or given to another worker")
+                    self._lost("the job has ended, or was cancelled or given to another worker")
                     return
                 if response.cancelled:
                     self.cancelled = True
                     self._cancel()
-            await set_within(self._changed, self._every)
+                pause = max(pause, min(response.pause_seconds, _LONGEST_PAUSE))
+            await set_within(self._changed, pause)
 
     async def _report(self) -> pb.ReportResponse:
         async with self._reporting:
@@ -130,4 +134,4 @@ class Heartbeat:
                 job_id=self._job_id, state=self._state, detail=self._detail, keeps_output=True, seat=self._seat
             )
             request.passed.extend(passed)
-            return hint(await self._link.once(self._link.workers.Report, request, timeout=self._every))
+            return hint(await self._link.once(self._link.workers.Report, request, timeout=QUEUE_SECONDS))

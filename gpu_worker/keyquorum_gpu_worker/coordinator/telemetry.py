@@ -26,7 +26,7 @@ from keyquorum_core.job.telemetry import (
     sign_batch,
     worker_digest,
 )
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import ignored
 
@@ -115,7 +115,9 @@ class TelemetrySender:
         return tuple(self._waiting)
 
     async def drain(self, seconds: float) -> None:
-        """Try to send all waiting batches for at most ``seconds``."""
+        """Try to send all waiting batches for at most ``seconds``.
+
+        If the coordinator has no record of the release, they are kept: only a new release can change that."""
         try:
             async with asyncio.timeout(seconds):
                 while not await self._hand_over():  # noqa: ASYNC110 - this waits for the coordinator
@@ -154,14 +156,17 @@ class TelemetrySender:
         self._waiting.append(pb.TelemetryRequest(job_id=self._job, statement=statement, content=content))
 
     async def _hand_over(self) -> bool:
-        """Send the waiting batches in order. Returns False if it should be tried again later."""
+        """Send the waiting batches in order. Returns False if the coordinator may take more in a moment."""
+        link = self._link
         async with self._sending:  # a job can end during a regular sending
             while self._waiting:
                 try:
-                    ignored(await self._link.once(self._link.workers.Telemetry, self._waiting[0], timeout=10))
+                    ignored(await link.once(link.workers.Telemetry, self._waiting[0], timeout=QUEUE_SECONDS))
                 except KeyquorumError as error:
-                    if error.reason in (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.STORAGE, Reason.STATE):
-                        return False  # it may be restarting, or may not have recorded the release yet
+                    if error.reason in (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.STORAGE):
+                        return False  # it may be restarting
+                    if error.reason is Reason.STATE:
+                        return True  # it has no record of the release, so the batches wait for the next one
                     self._said("the coordinator refused telemetry", error.as_dict())
                     self._waiting.clear()
                     return True

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import IMAGE_CONFIG, MAX_DOCUMENT, SECRETS, SOFTWARE, ImageConfig, read_secrets
+from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MANIFEST_FORMATS
 from keyquorum_gpu_worker.environment.checks import Check, check_installers, check_jail, check_network
@@ -90,6 +91,8 @@ class Provider:
     @cached_property
     def _on_one_machine(self) -> frozenset[str]:
         proved = {check.name for check in self.checks if check.ok} & _CHECKED
+        if "egress" in proved:
+            proved.add("channel")
         if "data" in proved:
             with ScratchFolder(self.scratch, None) as folder:
                 proved |= {"stream"} if fuse.works(folder.path / "data") else set()
@@ -137,7 +140,9 @@ class Environment:
         self._user = user
         self._stop = stop
         self._note = note
-        self._relays = {each: Relay(each, provider.networks, note) for each in manifest.options.egress}
+        self._relays = {
+            each: Relay(each, provider.networks, note) for each in manifest.options.egress if each != CHANNEL
+        }
         self._software = provider.shelf.take(manifest.software_id, user) if shared else None
         self.cached = self._software is not None
         """Whether the job's packages or image are installed already."""
@@ -166,7 +171,7 @@ class Environment:
         setup = replace(
             setup,
             variables={**options.env, **setup.variables},
-            egress={destination: relay.serve for destination, relay in self._relays.items()},
+            egress={destination: relay.serve for destination, relay in self._relays.items()} | dict(setup.egress),
         )
         if software := self.install(log):
             self._note("software", {"name": options.image or options.packages, "cached": int(self.cached)})
